@@ -15,7 +15,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("quorate-env", &["quorate-base"]),
     ("quorate-raft", &["quorate-base", "quorate-marks"]),
     ("quorate-wal", &["quorate-base", "quorate-marks"]),
-    ("quorate-kv", &["quorate-base", "quorate-proto"]),
+    ("quorate-kv", &["quorate-base", "quorate-marks", "quorate-proto"]),
     ("quorate-proto", &[]),
     ("quorate-admin", &[]),
     ("quorate-archive", &["quorate-base", "quorate-kv"]),

@@ -10,6 +10,7 @@ mod consul_codec;
 mod counts;
 mod crash;
 mod damage;
+mod engine;
 mod entries;
 mod expiry;
 mod formats;

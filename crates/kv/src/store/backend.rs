@@ -13,15 +13,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::DiskFile;
 use quorate_base::disk::is_full;
+use quorate_marks::reached;
 use redb::StorageBackend;
 
 use crate::store::checked::{ChecksummedFile, FirstDamage, damage_error};
 use crate::store::layout::BLOCK;
+use crate::store::lock::lock;
 use crate::store::reserve::Reserve;
 
 /// Neighbouring blocks are written together up to this size.
@@ -32,25 +34,33 @@ const SYNC_BYTES: usize = 512 << 10;
 const SYNC_ROWS: usize = 64;
 const MAX_SYNC_BYTES: usize = 8 << 20;
 
-/// The file, shared by redb and the jobs. Only the running job's thread writes. Its writes hold the lock
-/// shared and its syncs hold none, so reads do not wait for them. They wait only while
-/// [`drain`](Backend::drain) writes what a full disk had kept back.
+/// The file, shared by redb and the jobs. Any thread may call any method. Calls that change the file take turns, and
+/// reads wait for neither their writes nor their syncs.
 #[derive(Clone, Debug)]
 pub(crate) struct Backend {
     file: Arc<ChecksummedFile>,
+    /// Held throughout each call that changes the file or `deferred`.
+    writer: Arc<Mutex<Writer>>,
     deferred: Arc<RwLock<Option<Deferred>>>,
-    /// Bytes written since the last sync.
-    unsynced: Arc<AtomicUsize>,
-    /// The backend syncs after this many.
-    sync_after: Arc<AtomicUsize>,
+    max_sync_bytes: usize,
     /// Bytes written to the file since it was opened, without those that had to wait for room.
     written: Arc<AtomicU64>,
+}
+
+#[derive(Debug)]
+struct Writer {
+    /// Bytes written since the last sync.
+    unsynced: usize,
+    /// The backend syncs after this many.
+    sync_after: usize,
+    /// The first error. redb ignores some errors, and a later sync may succeed although the data is lost.
+    failure: Option<String>,
 }
 
 /// Writes that wait for disk space.
 #[derive(Debug)]
 struct Deferred {
-    /// The oldest comes first. New writes go to the last.
+    /// The oldest comes first. New writes go to the last. There is at least one.
     layers: Vec<Layer>,
     /// The file's length as redb sees it.
     len: u64,
@@ -78,12 +88,18 @@ impl Run {
 }
 
 impl Backend {
-    pub(crate) fn new(file: ChecksummedFile) -> Backend {
+    /// A store with a tiny cache also syncs more often, so that tests reach those syncs with little data.
+    pub(crate) fn new(file: ChecksummedFile, cache_bytes: usize) -> Backend {
+        let writer = Writer {
+            unsynced: 0,
+            sync_after: SYNC_BYTES,
+            failure: None,
+        };
         Backend {
             file: Arc::new(file),
+            writer: Arc::new(Mutex::new(writer)),
             deferred: Arc::default(),
-            unsynced: Arc::default(),
-            sync_after: Arc::new(AtomicUsize::new(SYNC_BYTES)),
+            max_sync_bytes: cache_bytes.clamp(8 * BLOCK as usize, MAX_SYNC_BYTES),
             written: Arc::default(),
         }
     }
@@ -110,41 +126,39 @@ impl Backend {
 
     /// From now on rows of about this length are written.
     pub(crate) fn expect_rows_of(&self, bytes: usize) {
-        let after = bytes.saturating_mul(SYNC_ROWS).clamp(SYNC_BYTES, MAX_SYNC_BYTES);
-        self.sync_after.store(after, Ordering::Relaxed);
+        lock(&self.writer).sync_after = bytes.saturating_mul(SYNC_ROWS).max(SYNC_BYTES);
     }
 
     /// From now on nobody waits for the log.
     pub(crate) fn sync_rarely(&self) {
-        self.sync_after.store(MAX_SYNC_BYTES, Ordering::Relaxed);
+        lock(&self.writer).sync_after = MAX_SYNC_BYTES;
     }
 
-    /// Syncs if enough has been written since the last sync.
-    fn sync_if_due(&self, written: usize) -> io::Result<()> {
-        // Only one thread writes, so relaxed ordering is enough.
-        let unsynced = self.unsynced.load(Ordering::Relaxed) + written;
-        if unsynced < self.sync_after.load(Ordering::Relaxed) || self.is_deferred() {
-            self.unsynced.store(unsynced, Ordering::Relaxed);
-            return Ok(());
+    /// Runs a call that changes the file. After one has failed, all others do.
+    fn change<T>(&self, call: impl FnOnce(&mut Writer) -> io::Result<T>) -> io::Result<T> {
+        let mut writer = lock(&self.writer);
+        if let Some(failure) = &writer.failure {
+            return Err(io::Error::other(format!("cannot write the store: {failure}")));
         }
-        self.sync()
+        call(&mut writer).inspect_err(|error| writer.failure = Some(error.to_string()))
     }
 
     /// Syncs the file. The checksums are written first. If they find the disk full, they wait in memory like
     /// other writes.
-    fn sync(&self) -> io::Result<()> {
-        self.unsynced.store(0, Ordering::Relaxed);
-        match self.file.write_checksums() {
-            Ok(()) => {}
-            Err(e) if is_full(&e) => {
-                self.defer(&mut self.exclusive())?.last_layer();
-                return Ok(());
-            }
-            Err(e) => return Err(e),
-        }
+    fn sync(&self, writer: &mut Writer) -> io::Result<()> {
+        writer.unsynced = 0;
+        let end_layer = |deferred: &mut Deferred| {
+            deferred.layers.push(Layer::default());
+            Ok(())
+        };
+        self.write_or_defer(writer, || self.file.write_checksums(), end_layer)?;
         // If only the sync finds the disk full, nobody knows what is lost. That is final, like any failed
         // sync.
-        self.file.sync()
+        if self.is_deferred() {
+            Ok(())
+        } else {
+            self.file.sync()
+        }
     }
 
     /// Whether writes wait in memory because the disk is full.
@@ -164,25 +178,24 @@ impl Backend {
 
     /// Tries to write what waits in memory. `Ok(false)` if the disk is still full.
     pub(crate) fn drain(&self) -> io::Result<bool> {
-        let mut guard = self.exclusive();
-        let Some(deferred) = guard.as_mut() else {
-            return Ok(true);
-        };
-        while !deferred.layers.is_empty() {
-            match self
-                .write_layer(&deferred.layers[0])
-                .and_then(|()| self.file.write_checksums())
-            {
-                Ok(()) => {
-                    self.file.sync()?;
-                    deferred.layers.remove(0);
+        self.change(|_| {
+            loop {
+                // Reads take a layer's blocks from memory until the file has all of them.
+                let written = match &*self.shared() {
+                    Some(deferred) => self.write_layer(&deferred.layers[0]),
+                    None => return Ok(true),
+                };
+                match written.and_then(|()| self.file.write_checksums()) {
+                    Err(error) if is_full(&error) => return Ok(false),
+                    written => written?,
                 }
-                Err(e) if is_full(&e) => return Ok(false),
-                Err(e) => return Err(e),
+                self.file.sync()?;
+                self.exclusive().take_if(|deferred| {
+                    deferred.layers.remove(0);
+                    deferred.layers.is_empty()
+                });
             }
-        }
-        *guard = None;
-        Ok(true)
+        })
     }
 
     /// Like [`drain`](Backend::drain), but takes room from the reserve while the disk is full.
@@ -238,50 +251,33 @@ impl Backend {
         self.deferred.write().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The lock to change the deferred writes; `None` if there are none.
-    fn exclusive_if_deferred(&self) -> Option<RwLockWriteGuard<'_, Option<Deferred>>> {
-        self.is_deferred().then(|| self.exclusive())
-    }
-
     /// Does `direct` on the file. If writes are deferred already, or `direct` finds the disk full, it does
     /// `later` instead.
     fn write_or_defer(
         &self,
-        direct: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
-        later: impl FnOnce(&mut Deferred, &dyn DiskFile) -> io::Result<()>,
+        _writer: &mut Writer,
+        direct: impl FnOnce() -> io::Result<()>,
+        later: impl FnOnce(&mut Deferred) -> io::Result<()>,
     ) -> io::Result<()> {
-        {
-            let guard = self.shared();
-            if guard.is_none() {
-                match direct(&*self.file) {
-                    Err(e) if is_full(&e) => {}
-                    other => return other,
-                }
+        if !self.is_deferred() {
+            match direct() {
+                Err(error) if is_full(&error) => reached!("kv.backend.deferred"),
+                other => return other,
             }
+            // The first layer also stands for the unsynced writes that did reach the file. Even if it stays empty,
+            // its sync must separate them from the header that commits them.
+            let (layers, len) = (vec![Layer::default()], self.file.len()?);
+            *self.exclusive() = Some(Deferred { layers, len });
         }
-        later(self.defer(&mut self.exclusive())?, &*self.file)
-    }
-
-    /// From now on writes wait in memory.
-    fn defer<'a>(&self, deferred: &'a mut Option<Deferred>) -> io::Result<&'a mut Deferred> {
-        if deferred.is_none() {
-            *deferred = Some(Deferred {
-                layers: Vec::new(),
-                len: self.file.len()?,
-            });
-        }
-        Ok(deferred.as_mut().expect("set above"))
+        later(
+            self.exclusive()
+                .as_mut()
+                .expect("only the writer ends a deferral"),
+        )
     }
 }
 
 impl Deferred {
-    fn last_layer(&mut self) -> &mut Layer {
-        if self.layers.is_empty() {
-            self.layers.push(Layer::default());
-        }
-        self.layers.last_mut().expect("just made sure")
-    }
-
     /// A block as redb sees it now.
     fn block(&self, file: &dyn DiskFile, block: u64) -> io::Result<Box<[u8]>> {
         let start = block * BLOCK;
@@ -320,7 +316,8 @@ impl Deferred {
                 false => self.block(file, block)?,
             };
             data[skip..skip + piece.len()].copy_from_slice(&bytes[piece]);
-            self.last_layer().blocks.insert(block, data);
+            let last = self.layers.last_mut().expect("there is always a layer");
+            last.blocks.insert(block, data);
         }
         Ok(())
     }
@@ -358,40 +355,57 @@ impl StorageBackend for Backend {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.write_or_defer(
-            |file| file.set_len(len),
-            |deferred, _| {
-                deferred.len = len;
-                deferred.layers.push(Layer {
-                    set_len: Some(len),
-                    blocks: BTreeMap::new(),
-                });
-                Ok(())
-            },
-        )
+        let later = |deferred: &mut Deferred| {
+            deferred.len = len;
+            deferred.layers.push(Layer {
+                set_len: Some(len),
+                blocks: BTreeMap::new(),
+            });
+            Ok(())
+        };
+        self.change(|writer| self.write_or_defer(writer, || self.file.set_len(len), later))
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        if let Some(deferred) = self
-            .exclusive_if_deferred()
-            .as_mut()
-            .and_then(|guard| guard.as_mut())
-        {
-            deferred.layers.push(Layer::default());
-            return Ok(());
-        }
-        self.sync()
+        self.change(|writer| self.sync(writer))
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.write_or_defer(
-            |file| {
-                file.write_at(offset, data)?;
-                self.written.fetch_add(data.len() as u64, Ordering::Relaxed);
-                Ok(())
-            },
-            |deferred, file| deferred.write(file, offset, data),
-        )?;
-        self.sync_if_due(data.len())
+        let direct = || {
+            self.file.write_at(offset, data)?;
+            self.written.fetch_add(data.len() as u64, Ordering::Relaxed);
+            Ok(())
+        };
+        self.change(|writer| {
+            self.write_or_defer(writer, direct, |deferred| {
+                deferred.write(&*self.file, offset, data)
+            })?;
+            writer.unsynced += data.len();
+            if writer.unsynced >= writer.sync_after.min(self.max_sync_bytes) && !self.is_deferred() {
+                reached!("kv.backend.early_sync");
+                self.sync(writer)?;
+            }
+            Ok(())
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::Disk;
+    use quorate_testkit::disk::{Fault, MemDisk};
+
+    use super::*;
+
+    /// redb ignores the error of a write that only frees space in its cache, and that write may include a sync.
+    #[test]
+    fn no_sync_succeeds_after_a_failed_one() {
+        let disk = MemDisk::default();
+        let file = ChecksummedFile::create("store", disk.open("store", true).unwrap(), 1).unwrap();
+        let backend = Backend::new(file, 0);
+        backend.set_len(20 * BLOCK).unwrap();
+        disk.fail_at(2, Fault::Nothing(io::ErrorKind::Other));
+        backend.write(BLOCK, &[1; 8 * BLOCK as usize]).unwrap_err();
+        backend.sync_data().unwrap_err();
     }
 }

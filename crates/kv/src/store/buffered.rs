@@ -3,17 +3,16 @@
 //! redb writes the pages of a commit one by one, in an order that scatters neighbors. They are collected here until
 //! the next sync, and then written in ascending runs.
 //!
-//! This relies on commits being two-phase, since the header may overtake buffered pages, and durable, since redb would
-//! otherwise write from the threads of readers.
+//! redb may call any method from any thread. Calls that change the file take turns, and reads wait for none of them.
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::Mutex;
+use std::sync::{Mutex, MutexGuard};
 
+use quorate_marks::reached;
 use redb::StorageBackend;
 
 use crate::store::backend::Backend;
-
 use crate::store::layout::BLOCK;
 use crate::store::lock::lock;
 
@@ -26,7 +25,10 @@ const RUN_BYTES: usize = 256 << 10;
 #[derive(Debug)]
 pub(crate) struct Buffered<B = Backend> {
     backend: B,
-    /// Blocks of the running transaction by their numbers. Only its own thread reads or writes them.
+    /// Held throughout each call that changes the file or `unwritten`.
+    writer: Mutex<()>,
+    /// Blocks by their numbers. A block leaves only after the backend has it, so a read finds its latest contents
+    /// either here or there. The lock is never held during I/O.
     unwritten: Mutex<BTreeMap<u64, Box<[u8]>>>,
     max_bytes: usize,
 }
@@ -35,74 +37,105 @@ impl<B: StorageBackend> Buffered<B> {
     pub(crate) fn new(backend: B, max_bytes: usize) -> Buffered<B> {
         Buffered {
             backend,
+            writer: Mutex::default(),
             unwritten: Mutex::default(),
             max_bytes,
         }
     }
 
-    fn write_out(&self) -> io::Result<()> {
-        let mut blocks = std::mem::take(&mut *lock(&self.unwritten)).into_iter().peekable();
+    fn write_out(&self, writer: &MutexGuard<'_, ()>) -> io::Result<()> {
         let mut run = Vec::new();
-        while let Some(&(first, _)) = blocks.peek() {
-            run.clear();
-            while run.len() < RUN_BYTES
-                && let Some((_, data)) =
-                    blocks.next_if(|(block, _)| *block == first + run.len() as u64 / BLOCK)
-            {
-                run.extend_from_slice(&data);
-            }
-            self.backend.write(first * BLOCK, &run)?;
+        while let Some(first) = self.copy_first_run(&mut run) {
+            self.write_through(writer, first * BLOCK, &run)?;
         }
+        Ok(())
+    }
+
+    /// Copies the first consecutive blocks to `run`, and returns the number of the first one.
+    fn copy_first_run(&self, run: &mut Vec<u8>) -> Option<u64> {
+        let unwritten = lock(&self.unwritten);
+        let first = *unwritten.keys().next()?;
+        run.clear();
+        for (next, (block, data)) in (first..).zip(unwritten.iter()) {
+            if *block != next || run.len() >= RUN_BYTES {
+                break;
+            }
+            run.extend_from_slice(data);
+        }
+        Some(first)
+    }
+
+    /// Writes to the backend, and then drops the buffered blocks of that range.
+    fn write_through(&self, _writer: &MutexGuard<'_, ()>, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.backend.write(offset, data)?;
+        let blocks = offset / BLOCK..(offset + data.len() as u64).div_ceil(BLOCK);
+        lock(&self.unwritten)
+            .extract_if(blocks, |_, _| true)
+            .for_each(drop);
         Ok(())
     }
 }
 
-/// Offsets below [`BLOCK`] belong to redb's header, which is never buffered. All other accesses are of whole blocks.
+/// Whether an access is to redb's header, which is never buffered. Writes between two syncs have no order, so the
+/// header may overtake buffered pages.
+fn is_header(offset: u64, len: usize) -> bool {
+    let is_header = offset + len as u64 <= BLOCK;
+    assert!(
+        is_header || offset > 0 && offset.is_multiple_of(BLOCK) && (len as u64).is_multiple_of(BLOCK),
+        "after its header, redb accesses whole blocks: {len} bytes at {offset}"
+    );
+    is_header
+}
+
 impl<B: StorageBackend> StorageBackend for Buffered<B> {
     fn len(&self) -> io::Result<u64> {
         self.backend.len()
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if offset < BLOCK {
+        if is_header(offset, out.len()) {
             return self.backend.read(offset, out);
         }
-        let (first, count) = (offset / BLOCK, out.len() as u64 / BLOCK);
-        let mut found = 0;
-        for (block, data) in lock(&self.unwritten).range(first..first + count) {
-            out[((block - first) * BLOCK) as usize..][..data.len()].copy_from_slice(data);
-            found += 1;
+        let blocks = offset / BLOCK..(offset + out.len() as u64) / BLOCK;
+        // The backend is not asked for a buffered block: it may never have been written there.
+        let (mut gaps, mut done) = (Vec::new(), 0);
+        for (block, data) in lock(&self.unwritten).range(blocks) {
+            reached!("kv.buffer.read");
+            let start = (block * BLOCK - offset) as usize;
+            gaps.push(done..start);
+            done = start + data.len();
+            out[start..done].copy_from_slice(data);
         }
-        if found == count {
-            return Ok(());
+        for gap in gaps.into_iter().chain(std::iter::once(done..out.len())) {
+            if !gap.is_empty() {
+                self.backend.read(offset + gap.start as u64, &mut out[gap])?;
+            }
         }
-        if found > 0 {
-            self.write_out()?;
-        }
-        self.backend.read(offset, out)
+        Ok(())
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let blocks = offset / BLOCK..(offset + data.len() as u64).div_ceil(BLOCK);
-        let mut unwritten = lock(&self.unwritten);
-        if offset < BLOCK || data.len() > MAX_BUFFERED_PAGE {
-            unwritten.extract_if(blocks, |_, _| true).for_each(drop);
-            drop(unwritten);
-            return self.backend.write(offset, data);
+        let writer = lock(&self.writer);
+        if is_header(offset, data.len()) || data.len() > MAX_BUFFERED_PAGE {
+            return self.write_through(&writer, offset, data);
         }
-        unwritten.extend(blocks.zip(data.chunks(BLOCK as usize).map(Box::from)));
+        let mut unwritten = lock(&self.unwritten);
+        unwritten.extend((offset / BLOCK..).zip(data.chunks(BLOCK as usize).map(Box::from)));
         let is_full = unwritten.len() * BLOCK as usize > self.max_bytes;
         drop(unwritten);
-        if is_full { self.write_out() } else { Ok(()) }
+        reached!("kv.buffer.full", is_full);
+        if is_full { self.write_out(&writer) } else { Ok(()) }
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.write_out()?;
+        let writer = lock(&self.writer);
+        self.write_out(&writer)?;
         self.backend.set_len(len)
     }
 
     fn sync_data(&self) -> io::Result<()> {
-        self.write_out()?;
+        let writer = lock(&self.writer);
+        self.write_out(&writer)?;
         self.backend.sync_data()
     }
 }

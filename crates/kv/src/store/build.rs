@@ -13,7 +13,7 @@ use crate::auth::Auth;
 use crate::codec::DecodeError;
 use crate::options::Options;
 use crate::store::chain::Place;
-use crate::store::file::{COMMIT_BYTES, File, engine};
+use crate::store::file::{File, commit_bytes, engine};
 use crate::store::meta::{Flushed, Meta};
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, LeaseRow, Leases, Row, Version};
 use crate::store::table::Table;
@@ -180,7 +180,7 @@ impl<'a> Builder<'a> {
     }
 
     fn commit_if_due(&mut self) -> io::Result<()> {
-        if self.rows.bytes() + self.key_bytes >= COMMIT_BYTES {
+        if self.rows.bytes() + self.key_bytes >= commit_bytes(&self.options) {
             self.commit(false)?;
         }
         Ok(())

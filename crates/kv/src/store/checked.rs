@@ -10,17 +10,20 @@
 //! the last durable commit needs. A sector of checksums is old or new after a crash, and both versions agree
 //! on those blocks. So a crash tears only blocks that nobody reads before they are written again. The header
 //! has its checksum in its own sector.
+//!
+//! Any thread may call any method. Writes take turns. A read waits for one only after a checksum mismatch.
 
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::{Disk, DiskFile};
 
 use crate::error::Damage;
 use crate::store::layout::{BLOCK, GROUP, HEAD, blocks_in, place, slots, sums_at};
+use crate::store::lock::lock;
 
 /// A disk writes a sector whole or not at all.
 const SECTOR: usize = 512;
@@ -42,6 +45,9 @@ const EIO: i32 = 5;
 /// The first damage found in a file. All its readers share it.
 pub(crate) type FirstDamage = Arc<OnceLock<Damage>>;
 
+/// The bytes of the file whose checksum is wrong.
+type Mismatch = Range<u64>;
+
 /// The file.
 #[derive(Debug)]
 pub(crate) struct ChecksummedFile {
@@ -52,6 +58,11 @@ pub(crate) struct ChecksummedFile {
     generation: u64,
     /// The file is new, and redb has not written its header yet.
     no_header: AtomicBool,
+    /// Held while blocks, their checksums or the length change, but not during a sync.
+    writer: Mutex<()>,
+    /// How many writes of blocks have ended. It changes only under `writer`.
+    writes: AtomicU64,
+    /// The lock is never held during I/O.
     groups: RwLock<BTreeMap<u64, Group>>,
     damage: FirstDamage,
 }
@@ -129,6 +140,8 @@ impl ChecksummedFile {
             file,
             generation: 0,
             no_header: AtomicBool::new(false),
+            writer: Mutex::default(),
+            writes: AtomicU64::new(0),
             groups: RwLock::default(),
             damage: FirstDamage::default(),
         }
@@ -142,8 +155,7 @@ impl ChecksummedFile {
     /// Writes the checksums of all blocks written since the last call. If the disk is full, the caller can
     /// repeat it.
     pub(crate) fn write_checksums(&self) -> io::Result<()> {
-        // Only one thread writes, so `unsaved` does not grow meanwhile. The lock is not held during the
-        // writes, so readers do not wait for the disk.
+        let _writer = lock(&self.writer);
         let mut unsaved = Vec::new();
         for (&number, group) in self.shared().iter().filter(|(_, group)| group.unsaved != 0) {
             let first = group.unsaved.trailing_zeros() as usize;
@@ -172,17 +184,59 @@ impl ChecksummedFile {
     }
 
     /// Reads redb's header: one sector that ends in its checksum. The rest of the block reads as zeros.
-    fn read_header(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read_header(&self, offset: u64, out: &mut [u8]) -> io::Result<Option<Mismatch>> {
         let mut sector = [0; SECTOR];
         self.read(place(0), &mut sector)?;
         // If the disk runs full while the file is new, redb reads the header before it is written.
         let not_yet = sector == [0; SECTOR] && self.no_header.load(Ordering::Relaxed);
         if !not_yet && !checksum_matches(&sector, self.generation, 0) {
-            let at = place(0);
-            return Err(self.damaged(at..at + SECTOR as u64, "checksum mismatch"));
+            return Ok(Some(place(0)..place(0) + SECTOR as u64));
         }
         for (at, byte) in (offset as usize..).zip(out) {
             *byte = if at < CONTENT { sector[at] } else { 0 };
+        }
+        Ok(None)
+    }
+
+    fn read_blocks(&self, offset: u64, out: &mut [u8]) -> io::Result<Option<Mismatch>> {
+        if offset + out.len() as u64 <= BLOCK {
+            return self.read_header(offset, out);
+        }
+        let mut rest = out;
+        for blocks in runs(offset, rest.len()) {
+            let (run, behind) = rest.split_at_mut(bytes_of(&blocks));
+            rest = behind;
+            let sums = self.sums(&blocks)?;
+            self.read(place(blocks.start), run)?;
+            for ((block, data), sum) in blocks.zip(run.chunks_exact(BLOCK as usize)).zip(sums) {
+                if sum_of(self.generation, block, data) != sum {
+                    return Ok(Some(place(block)..place(block) + BLOCK));
+                }
+            }
+        }
+        Ok(None)
+    }
+
+    fn write_blocks(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let (mut offset, mut rest) = (offset, data);
+        if offset == 0 {
+            let (header, behind) = data.split_at(data.len().min(BLOCK as usize));
+            self.write_header(header)?;
+            (offset, rest) = (BLOCK, behind);
+        }
+        for blocks in runs(offset, rest.len()) {
+            let (run, behind) = rest.split_at(bytes_of(&blocks));
+            rest = behind;
+            self.file.write_at(place(blocks.start), run)?;
+            let (number, slots) = slots(&blocks);
+            let data = blocks.zip(run.chunks_exact(BLOCK as usize));
+            let sums = data.map(|(block, data)| sum_of(self.generation, block, data));
+            self.with_group(number, |group| {
+                for (slot, sum) in slots.zip(sums) {
+                    group.sums[slot] = sum;
+                    group.unsaved |= 1 << (slot / SUMS);
+                }
+            })?;
         }
         Ok(())
     }
@@ -262,47 +316,23 @@ impl DiskFile for ChecksummedFile {
     }
 
     fn read_at(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        if offset + out.len() as u64 <= BLOCK {
-            return self.read_header(offset, out);
-        }
-        let mut rest = out;
-        for blocks in runs(offset, rest.len()) {
-            let (run, behind) = rest.split_at_mut(bytes_of(&blocks));
-            rest = behind;
-            let sums = self.sums(&blocks)?;
-            self.read(place(blocks.start), run)?;
-            for ((block, data), sum) in blocks.zip(run.chunks_exact(BLOCK as usize)).zip(sums) {
-                if sum_of(self.generation, block, data) != sum {
-                    let at = place(block);
-                    return Err(self.damaged(at..at + BLOCK, "checksum mismatch"));
-                }
+        let writes = self.writes.load(Ordering::Acquire);
+        let mut mismatch = self.read_blocks(offset, out)?;
+        if mismatch.is_some() {
+            // A block and its checksum change one after the other, so a concurrent write looks like damage.
+            let _writer = lock(&self.writer);
+            if self.writes.load(Ordering::Acquire) != writes {
+                mismatch = self.read_blocks(offset, out)?;
             }
         }
-        Ok(())
+        mismatch.map_or(Ok(()), |bytes| Err(self.damaged(bytes, "checksum mismatch")))
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        let (mut offset, mut rest) = (offset, data);
-        if offset == 0 {
-            let (header, behind) = data.split_at(data.len().min(BLOCK as usize));
-            self.write_header(header)?;
-            (offset, rest) = (BLOCK, behind);
-        }
-        for blocks in runs(offset, rest.len()) {
-            let (run, behind) = rest.split_at(bytes_of(&blocks));
-            rest = behind;
-            self.file.write_at(place(blocks.start), run)?;
-            let (number, slots) = slots(&blocks);
-            let data = blocks.zip(run.chunks_exact(BLOCK as usize));
-            let sums = data.map(|(block, data)| sum_of(self.generation, block, data));
-            self.with_group(number, |group| {
-                for (slot, sum) in slots.zip(sums) {
-                    group.sums[slot] = sum;
-                    group.unsaved |= 1 << (slot / SUMS);
-                }
-            })?;
-        }
-        Ok(())
+        let _writer = lock(&self.writer);
+        let written = self.write_blocks(offset, data);
+        self.writes.fetch_add(1, Ordering::Release);
+        written
     }
 
     fn sync(&self) -> io::Result<()> {
@@ -313,6 +343,7 @@ impl DiskFile for ChecksummedFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         assert_eq!(len % BLOCK, 0, "the engine's file is one of blocks");
         let blocks = len / BLOCK;
+        let _writer = lock(&self.writer);
         self.file
             .set_len((HEAD + blocks + blocks.div_ceil(GROUP)) * BLOCK)?;
         // A group whose blocks are all cut off loses its checksums, in the file and in memory.

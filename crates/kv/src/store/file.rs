@@ -32,7 +32,9 @@ const BUILD_CACHE_BYTES: usize = 24 << 20;
 
 /// An unfinished store commits after this many bytes. redb would write the pages of a larger transaction twice, since
 /// they do not fit in its cache.
-pub(crate) const COMMIT_BYTES: usize = BUILD_CACHE_BYTES / 4;
+pub(crate) fn commit_bytes(options: &Options) -> usize {
+    options.cache_bytes.clamp(128 << 10, BUILD_CACHE_BYTES) / 4
+}
 
 /// It holds all pages of an ordinary flush.
 const MAX_WRITE_BUFFER: usize = 12 << 20;
@@ -66,7 +68,7 @@ impl File {
     }
 
     fn new(file: ChecksummedFile, cache_bytes: usize) -> io::Result<File> {
-        let backend = Backend::new(file);
+        let backend = Backend::new(file, cache_bytes);
         let buffered = Buffered::new(backend.clone(), (cache_bytes / 8).min(MAX_WRITE_BUFFER));
         let db = Builder::new()
             .set_cache_size(cache_bytes)

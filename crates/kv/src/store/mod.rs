@@ -3,7 +3,7 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | rows | their definition in [`row`], [`table`] in memory, a [`bulk_delete`] in it, [`view`] of the disk, [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
+//! | rows | their definition in [`row`], [`table`] in memory, a [`bulk_delete`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
 //! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
 //! | the file | [`file`], redb's [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
@@ -22,6 +22,7 @@ pub(crate) mod flush;
 pub mod layout;
 mod lock;
 pub(crate) mod meta;
+mod old_views;
 pub(crate) mod pieces;
 mod placeholder;
 pub(crate) mod readable;
@@ -41,9 +42,10 @@ mod write_errors;
 pub(crate) mod writer;
 
 use std::io;
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex};
 
 use quorate_base::{Disk, Index, Job};
+use quorate_marks::reached;
 
 use crate::options::Options;
 use checked::damage_error;
@@ -51,6 +53,7 @@ use file::{FILE, File, NEW_FILE, remove_if_there};
 use flush::{Flush, Frozen, Outcome, Shared};
 use lock::lock;
 use meta::{Flushed, Meta};
+use old_views::OldViews;
 use reserve::{MAX_PAGE_RATIO, Reserve};
 use rewrite::{AutoRewrite, Requests, Rewrite, SharedRewrite};
 use scrub::Scrubber;
@@ -89,6 +92,8 @@ pub(crate) struct Store {
     pub(crate) log_bytes: usize,
     pub(crate) frozen: Option<Arc<Frozen>>,
     pub(crate) view: Arc<View>,
+    /// Earlier views of the current file. They are dropped first, so that closing the file frees their pages.
+    views: OldViews,
     file: File,
     flushed: Flushed,
     /// A frozen table that is on disk. Freeing its rows takes milliseconds, so a job does it.
@@ -115,8 +120,6 @@ pub(crate) struct Store {
     /// The rewrite under way.
     rewrite: Option<SharedRewrite>,
     reserve: Arc<Reserve>,
-    /// Views of the current file that may still be in use.
-    views: Vec<Weak<View>>,
     replaced_files: Vec<ReplacedFile>,
     /// An earlier process hit a corrupt block of the current file.
     pub(crate) was_damaged: bool,
@@ -139,7 +142,7 @@ impl Drop for Store {
 #[derive(Debug)]
 struct ReplacedFile {
     file: File,
-    views: Vec<Weak<View>>,
+    views: OldViews,
 }
 
 impl Store {
@@ -184,7 +187,7 @@ impl Store {
             requests: Arc::default(),
             rewrite: None,
             reserve,
-            views: Vec::new(),
+            views: OldViews::default(),
             replaced_files: Vec::new(),
             was_damaged,
         };
@@ -393,6 +396,8 @@ impl Store {
                 return Ok(None);
             }
         }
+        self.views.end_unused();
+        reached!("kv.view.open_across_flush", self.views.are_in_use());
         self.running = true;
         let flush = Flush {
             view: self.view.clone(),
@@ -487,7 +492,7 @@ impl Store {
 
     /// A replaced file without readers.
     fn take_unread_file(&mut self) -> Option<File> {
-        let unread = |replaced: &ReplacedFile| replaced.views.iter().all(|view| view.strong_count() == 0);
+        let unread = |replaced: &ReplacedFile| !replaced.views.are_in_use();
         let at = self.replaced_files.iter().position(unread)?;
         Some(self.replaced_files.remove(at).file)
     }
@@ -502,9 +507,11 @@ impl Store {
         if let Some(frozen) = self.frozen.as_ref().filter(is_typical) {
             self.amplification = frozen.amplification(self.file.backend.written());
         }
-        self.views.retain(|view| view.strong_count() > 0);
-        self.views.push(Arc::downgrade(&self.view));
+        let closed = self.views.end_unused();
+        reached!("kv.view.closed_during_job", closed > 0);
+        self.views.add(&self.view);
         if let Some(file) = file {
+            reached!("kv.view.open_across_rewrite", Arc::strong_count(&self.view) > 1);
             let file = std::mem::replace(&mut self.file, file);
             let views = std::mem::take(&mut self.views);
             self.replaced_files.push(ReplacedFile { file, views });

@@ -15,7 +15,7 @@ use redb::{Database, ReadableDatabase, WriteTransaction};
 
 use crate::codec::put_bytes;
 use crate::options::Options;
-use crate::store::file::{COMMIT_BYTES, DiskTable, File, NEW_FILE, engine, open_if_there, remove_if_there};
+use crate::store::file::{DiskTable, File, NEW_FILE, commit_bytes, engine, open_if_there, remove_if_there};
 use crate::store::lock::lock;
 use crate::store::meta::Flushed;
 use crate::store::reserve::Reserve;
@@ -92,8 +92,8 @@ impl Copy {
     }
 
     /// Copies about `max_bytes` more bytes from `store`. Returns whether the copy is complete.
-    fn step(&mut self, store: &Database, max_bytes: usize) -> io::Result<bool> {
-        let commits = max_bytes.div_ceil(COMMIT_BYTES);
+    fn step(&mut self, store: &Database, options: &Options, max_bytes: usize) -> io::Result<bool> {
+        let commits = max_bytes.div_ceil(commit_bytes(options));
         for _ in 0..commits {
             if self.copy_and_commit(store, max_bytes / commits)? {
                 return Ok(true);
@@ -216,6 +216,7 @@ pub(crate) fn advance(
     };
     match copy.step(
         store,
+        options,
         MIN_COPY_BYTES.max(COPY_RATIO * options.flush_bytes.max(bytes)),
     ) {
         Ok(false) => return Ok(None),

@@ -14,10 +14,10 @@ use std::fmt;
 use std::io;
 use std::iter::Peekable;
 use std::ops::Bound;
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 
 use bytes::BytesMut;
-use redb::{AccessGuard, ReadOnlyTable, ReadableDatabase, TableHandle};
+use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableHandle};
 use thiserror::Error;
 
 use crate::codec::DecodeError;
@@ -95,6 +95,8 @@ pub(crate) struct View {
     revision: i64,
     spans: Mutex<Spans>,
     damage: FirstDamage,
+    /// Shared with [`OldViews`](super::old_views::OldViews). It comes last, so that it is dropped after the tables.
+    pub(super) txn: Arc<ReadTransaction>,
 }
 
 impl fmt::Debug for View {
@@ -122,6 +124,7 @@ impl View {
             revision: flushed.meta.revision,
             spans: Mutex::default(),
             damage,
+            txn: Arc::new(txn),
         })
     }
 
