@@ -11,7 +11,7 @@ use quorate_kv::*;
 use quorate_testkit::disk::MemDisk;
 use quorate_testkit::{Call, hooked};
 
-use crate::support::{apply, jobs, put};
+use crate::support::{apply, jobs, put, read, snapshot};
 
 /// The keys take several times the cache.
 const KEYS: usize = 120;
@@ -177,4 +177,57 @@ fn the_header_waits_for_all_that_a_full_disk_has_deferred() {
         let kv = Kv::open_verified(killed.shared(), options()).unwrap();
         assert_eq!(kv.hash(), Ok(before), "after {fitting} writes");
     }
+}
+
+#[test]
+fn readers_outlive_a_defragmentation_and_any_number_of_restores() {
+    let (mut store, mut source) = (Store::new(), Store::new());
+    let mut readers = Vec::new();
+    for round in 0..3 {
+        let kv = &store.kv;
+        readers.push((
+            kv.digest().unwrap(),
+            kv.hash().unwrap(),
+            kv.snapshot().unwrap(),
+            snapshot(kv),
+        ));
+        source.put(KEYS);
+        if round == 0 {
+            store.kv.defragment();
+        } else {
+            store
+                .kv
+                .restore(source.kv.applied(), &mut &snapshot(&source.kv)[..])
+                .unwrap();
+        }
+        store.flush();
+    }
+    let defragmentation = store.kv.defragment();
+    store.flush();
+    assert_eq!(defragmentation.end(), None, "the old files still take space");
+    for (digest, hash, stream, bytes) in readers {
+        assert_eq!(digest().unwrap(), u64::from(hash));
+        assert!(read(stream) == bytes);
+    }
+    store.flush();
+    assert_eq!(defragmentation.end(), Some(Ok(())));
+}
+
+#[test]
+fn the_job_of_a_replaced_store_leaves_the_directory_alone() {
+    let mut store = Store::new();
+    store.put(KEYS);
+    store.disk.full_after(Some(1));
+    store.flush();
+    let retry = (0..2).find_map(|_| store.kv.job(true)).unwrap();
+    store.disk.full_after(None);
+    store
+        .kv
+        .restore(store.kv.applied(), &mut &snapshot(&store.kv)[..])
+        .unwrap();
+    // As a rewrite of the new store would.
+    store.disk.open("store.new", true).unwrap();
+    store.disk.full_after(Some(1));
+    retry().unwrap();
+    assert!(store.disk.files().contains_key("store.new"));
 }

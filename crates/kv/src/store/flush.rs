@@ -181,6 +181,12 @@ impl Flush {
             Some(flushed) => flushed,
             None => self.transact(rewrite)?,
         };
+        // `Store::replace` waits while this guard is held. Afterwards the directory's files, including the reserve and
+        // the name of the copy, belong to the new store.
+        let replaced = self.shared.replaced();
+        if *replaced {
+            return Ok(());
+        }
         let on_disk = self
             .backend
             .drain_with(self.use_reserve.then_some(&*self.reserve))?;
@@ -200,12 +206,9 @@ impl Flush {
         let durable = flushed.meta.applied.index;
         // The log can drop these entries already, before the rewrite goes on.
         self.shared.durable.store(durable.get(), Ordering::Release);
-        // `Store::replace` waits while this guard is held. A job must not touch the file of a store that was
-        // replaced.
-        let replaced = self.shared.replaced();
         // A transaction that waited for room is outdated. The rewrite waits for the next flush, and need not
         // copy what was deleted since.
-        let file = match *replaced || waited {
+        let file = match waited {
             true => None,
             false => rewrite::advance(
                 rewrite,
@@ -266,7 +269,8 @@ impl Flush {
         }
         commit(txn, &after)?;
         self.shared.compacted.fetch_add(removed, Ordering::Relaxed);
-        if let Some(copy) = copy
+        let replaced = self.shared.replaced();
+        if let Some(copy) = copy.filter(|_| !*replaced)
             && let Err(error) = copy.commit()
         {
             rewrite::give_up(rewrite, &self.disk, error)?;

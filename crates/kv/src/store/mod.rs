@@ -129,20 +129,22 @@ impl Drop for Store {
     /// Damage that is not repaired ends the process in several ways. All of them drop the store.
     fn drop(&mut self) {
         // redb writes when it closes the file, which a scrub must not see.
-        *self.shared.replaced() = true;
-        if self.file.backend.damage().get().is_some() {
+        let was_replaced = std::mem::replace(&mut *self.shared.replaced(), true);
+        if !was_replaced && self.file.backend.damage().get().is_some() {
             // The damage itself is being reported, so a failure here would add nothing.
             let _ = damage_marker::create(&self.disk);
         }
     }
 }
 
-/// A file that a rewrite replaced. Readers may still use it. Closing it takes a while, so a job does that
-/// after the last reader.
+/// A file that a rewrite or a snapshot replaced. Readers may still use it. Closing it takes a while, so a job does
+/// that after the last reader.
 #[derive(Debug)]
 struct ReplacedFile {
     file: File,
     views: OldViews,
+    /// The current file is a copy of this one, and may share its damage.
+    is_source: bool,
 }
 
 impl Store {
@@ -206,8 +208,8 @@ impl Store {
         Ok(())
     }
 
-    /// Replaces the whole store by one that `fill` writes. A job still running finishes with the old file and
-    /// changes nothing here.
+    /// Replaces the whole store by one that `fill` writes. Readers keep the old file. A job still running
+    /// finishes with it too, and changes nothing here.
     pub(crate) fn replace(&mut self, fill: impl FnOnce(&File) -> io::Result<Flushed>) -> io::Result<()> {
         {
             let mut replaced = self.shared.replaced();
@@ -215,13 +217,30 @@ impl Store {
             *replaced = true;
         }
         let (disk, requests) = (self.disk.clone(), self.requests.clone());
-        *self = Store::open(disk.inner(), self.options.clone())?;
+        let new = Store::open(disk.inner(), self.options.clone())?;
+        self.replaced_files = std::mem::replace(self, new).into_files_in_use();
+        reached!("kv.view.open_across_restore", !self.replaced_files.is_empty());
         // The new file has no free space, so requests to rewrite it are done.
         requests.end(false);
         self.requests = requests;
         self.forget_damage()?;
-        // redb closed the old file above, and dropped any error.
+        // If redb closed the old file above, it dropped any error.
         disk.check()
+    }
+
+    /// Closes a store that was replaced, except for the files that still have readers.
+    fn into_files_in_use(mut self) -> Vec<ReplacedFile> {
+        let mut files = std::mem::take(&mut self.replaced_files);
+        files.iter_mut().for_each(|replaced| replaced.is_source = false);
+        self.views.add(&self.view);
+        files.push(ReplacedFile {
+            file: self.file.clone(),
+            views: std::mem::take(&mut self.views),
+            is_source: false,
+        });
+        drop(self);
+        files.retain(|replaced| replaced.views.are_in_use());
+        files
     }
 
     /// A new file has replaced one that may have been damaged.
@@ -356,8 +375,8 @@ impl Store {
     /// # Errors
     /// Errors of the disk, and damage that a read has found: a damaged file must not be used further.
     pub(crate) fn job(&mut self, meta: &Meta, urgent: bool) -> io::Result<Option<Job>> {
-        let replaced = self.replaced_files.iter().map(|replaced| &replaced.file);
-        for file in replaced.chain([&self.file]) {
+        let sources = self.replaced_files.iter().filter(|replaced| replaced.is_source);
+        for file in sources.map(|replaced| &replaced.file).chain([&self.file]) {
             if let Some(damage) = file.backend.damage().get() {
                 return Err(damage_error(damage));
             }
@@ -414,7 +433,7 @@ impl Store {
             use_reserve: self.waits_for_room,
         };
         let disk = self.disk.clone();
-        // If the store is replaced meanwhile, this job closes the old file.
+        // If the store is closed meanwhile, this job closes the file.
         Ok(Some(Box::new(move || flush.run().and_then(|()| disk.check()))))
     }
 
@@ -514,7 +533,11 @@ impl Store {
             reached!("kv.view.open_across_rewrite", Arc::strong_count(&self.view) > 1);
             let file = std::mem::replace(&mut self.file, file);
             let views = std::mem::take(&mut self.views);
-            self.replaced_files.push(ReplacedFile { file, views });
+            self.replaced_files.push(ReplacedFile {
+                file,
+                views,
+                is_source: true,
+            });
         }
         let view = View::new(&self.file, &flushed)?;
         view.inherit_counts(&self.view, self.frozen.as_ref().map(|frozen| &*frozen.table));
