@@ -1,7 +1,6 @@
 //! The state at one moment, for long reads. These run on another thread, so that they do not hold up the one
-//! that applies and sends heartbeats. [`Kv::read_view`](crate::Kv::read_view) copies nothing. But while a
-//! view holds the active memory table, the next write copies the tree of that table. The tree is bounded, and
-//! both copies share the values.
+//! that applies and sends heartbeats. [`Kv::read_view`](crate::Kv::read_view) copies nothing. While a view
+//! holds the active memory table, a write copies only the few rows around those that it changes.
 
 mod leases;
 

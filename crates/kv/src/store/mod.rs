@@ -3,7 +3,7 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | rows | their definition in [`row`], [`table`] in memory, a [`bulk_delete`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
+//! | rows | their definition in [`row`], [`table`] in memory and its [`chunked_map`], a [`bulk_delete`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
 //! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
 //! | the file | [`file`], redb's [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
@@ -15,6 +15,7 @@ pub(crate) mod build;
 pub(crate) mod bulk_delete;
 pub(crate) mod chain;
 pub(crate) mod checked;
+mod chunked_map;
 mod compaction;
 mod damage_marker;
 pub(crate) mod file;
@@ -288,7 +289,7 @@ impl Store {
         Stream::new(tables, self.view.clone(), &state)
     }
 
-    /// The active table, to write to. If a reader still holds the rows, this copies them.
+    /// The active table, to write to. If a reader still holds it, this makes a copy that shares the rows.
     pub(crate) fn active_mut(&mut self) -> &mut Table {
         Arc::make_mut(&mut self.active)
     }

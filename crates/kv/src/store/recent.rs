@@ -374,7 +374,7 @@ impl<'a> Iterator for Rows<'a> {
 
 pub(super) fn encode(rows: &Layer<Keys>) -> Vec<u8> {
     let (mut out, mut value) = (Vec::new(), Vec::new());
-    for (key, latest) in rows {
+    for (key, latest) in rows.iter() {
         let latest = latest.as_ref().expect("only a compaction removes rows of `keys`");
         value.clear();
         Keys::put_value(latest, &mut value);

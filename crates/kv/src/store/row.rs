@@ -14,7 +14,6 @@
 //! deleted key stays until compaction removes the deletion. [`wire`](crate::store::wire) has the rows of
 //! snapshots and hashes.
 
-use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::ops::Bound;
 
@@ -24,6 +23,7 @@ use redb::TableDefinition;
 
 use crate::codec::{DecodeError, Reader, put_bytes, put_int, put_varint};
 use crate::store::chain::{Chain, Links, Place, get_place, put_place};
+use crate::store::chunked_map::ChunkedMap;
 use crate::store::pieces::Pieces;
 use crate::store::recent::Parts;
 use crate::store::table::Table;
@@ -31,7 +31,7 @@ use crate::store::view::{Bounds, Deleted, DerivedRows, ReadError, View};
 use crate::types::KeyValue;
 
 /// One table in memory. `None` marks a row as deleted that may exist in a lower layer.
-pub(crate) type Layer<R> = BTreeMap<<R as Row>::Key, Option<<R as Row>::Value>>;
+pub(crate) type Layer<R> = ChunkedMap<<R as Row>::Key, Option<<R as Row>::Value>>;
 
 /// The definition of a redb table. Keys and values are bytes that this crate encodes.
 pub(crate) type Definition = TableDefinition<'static, &'static [u8], &'static [u8]>;

@@ -98,8 +98,8 @@ impl Table {
 
     /// Whether the key with this latest change exists in the layers below this table, which is the active one.
     fn exists_below(&self, latest: &Latest) -> bool {
-        match self.changes.first_key_value() {
-            Some((first, _)) if *first <= latest.at => latest.existed,
+        match self.changes.first_key() {
+            Some(first) if *first <= latest.at => latest.existed,
             _ => !latest.is_tombstone(),
         }
     }

@@ -9,7 +9,6 @@ mod deleted;
 mod keys;
 
 use std::cmp::Ordering;
-use std::collections::btree_map;
 use std::fmt;
 use std::io;
 use std::iter::Peekable;
@@ -24,6 +23,7 @@ use crate::codec::DecodeError;
 use crate::error::{self, Damage};
 use crate::store::chain::Place;
 use crate::store::checked::FirstDamage;
+use crate::store::chunked_map;
 use crate::store::file::{File, open_if_there};
 use crate::store::meta::Flushed;
 use crate::store::pieces::{self, Pieces};
@@ -357,7 +357,7 @@ impl<'a> Layers<'a> {
     }
 }
 
-type MemoryRange<'a, R> = Peekable<btree_map::Range<'a, <R as Row>::Key, Option<<R as Row>::Value>>>;
+type MemoryRange<'a, R> = Peekable<chunked_map::Range<'a, <R as Row>::Key, Option<<R as Row>::Value>>>;
 
 /// The rows of all layers, in key order.
 pub(crate) struct Rows<'a, R: Row> {

@@ -24,7 +24,7 @@ impl View {
         for (key, latest) in flushed
             .filter(|_| !spans.is_empty())
             .iter()
-            .flat_map(|table| &table.keys)
+            .flat_map(|table| table.keys.iter())
         {
             if let Some(latest) = latest
                 .as_ref()
@@ -84,8 +84,8 @@ impl Layers<'_> {
     /// Whether only the active table has changes after `bound`, and all rows of the memory tables are in memory, as
     /// [`count_keys`](Layers::count_keys) requires.
     pub(crate) fn can_count_at(self, bound: Place) -> bool {
-        let frozen = self.frozen.and_then(|table| table.changes.last_key_value());
-        !self.has_bulk_delete() && bound >= frozen.map_or((self.view.revision, u32::MAX), |(place, _)| *place)
+        let frozen = self.frozen.and_then(|table| table.changes.last_key());
+        !self.has_bulk_delete() && bound >= frozen.map_or((self.view.revision, u32::MAX), |place| *place)
     }
 
     /// The number of keys within the bounds. `exists` says whether the key of a row exists at the bound of the read.
