@@ -1,6 +1,7 @@
 //! Why a request was refused. The `Display` of [`enum@Error`] is etcd's text, prefix included, since clients
 //! compare strings. Each error has etcd's status code. [`Damage`] is separate: it is a fault of one member.
 
+use std::fmt;
 use std::ops::Range;
 
 use thiserror::Error;
@@ -10,17 +11,23 @@ use crate::auth::AuthError;
 /// A part of the store's file that does not contain what was last written there. It is the inner error of an
 /// [`std::io::Error`] of kind [`InvalidData`](std::io::ErrorKind::InvalidData).
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error(
-    "the file `{file}` is corrupt at bytes {} to {}: {why}",
-    .bytes.start, .bytes.end - 1
-)]
 pub struct Damage {
     /// The file's name.
     pub file: String,
-    /// The damaged bytes.
+    /// The damaged bytes. Empty if the damage shows only as a contradiction, such as a missing row.
     pub bytes: Range<u64>,
     /// What is wrong.
     pub why: String,
+}
+
+impl fmt::Display for Damage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "the file `{}` is corrupt", self.file)?;
+        if !self.bytes.is_empty() {
+            write!(f, " at bytes {} to {}", self.bytes.start, self.bytes.end - 1)?;
+        }
+        write!(f, ": {}", self.why)
+    }
 }
 
 /// The gRPC status code of an [`enum@Error`], with the number of each.

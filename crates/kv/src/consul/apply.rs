@@ -148,7 +148,8 @@ impl Kv {
 
     /// Ends an existing session, releases or deletes its keys, and begins their delays, in one revision.
     pub(crate) fn end_consul_session(&mut self, id: SessionId) -> Result<(), Unreadable> {
-        let session = must_read(self.consul(None).session(id))?.expect("the session exists");
+        let session = must_read(self.consul(None).session(id))?
+            .ok_or_else(|| Unreadable::missing("a Consul session"))?;
         let delay = Some(session.lock_delay_ms()).filter(|millis| *millis > 0);
         let delay = delay.map(|millis| Bytes::from(millis.to_string()));
         let rows = self.attached(id.lease())?;
@@ -158,8 +159,8 @@ impl Kv {
             match session.behavior {
                 Behavior::Delete => writes.delete(row)?,
                 Behavior::Release => {
-                    let entry =
-                        must_read(writes.kv.consul(None).entry(&key))?.expect("an attached key exists");
+                    let entry = must_read(writes.kv.consul(None).entry(&key))?
+                        .ok_or_else(|| Unreadable::missing("a key of a Consul session"))?;
                     let released = Entry {
                         session: None,
                         ..entry

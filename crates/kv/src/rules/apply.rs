@@ -389,7 +389,7 @@ impl<'a> Writes<'a> {
     /// Deletes an existing key.
     pub(crate) fn delete(&mut self, key: Bytes) -> Result<(), Unreadable> {
         let latest = self.latest(&key)?.filter(|latest| !latest.is_tombstone());
-        let latest = latest.expect("only keys that were just found are deleted");
+        let latest = latest.ok_or_else(|| Unreadable::missing("a key of a range or lease"))?;
         self.delete_existing(&key, latest)
     }
 

@@ -351,7 +351,7 @@ impl<'a> Reader<'a> {
     /// The version that was put at `at`, which an existing key names.
     pub(crate) fn version(&self, at: Place) -> Result<Version, ReadError> {
         let put = self.layers.put(&at)?;
-        Ok(put.unwrap_or_else(|| panic!("a key names the put {}/{}, but changes lack it", at.0, at.1)))
+        put.ok_or_else(|| self.layers.view.lacks_change(at))
     }
 
     /// Walks back the chain from `next` to the last change not after `bound`, which is at an uncompacted
@@ -368,12 +368,9 @@ impl<'a> Reader<'a> {
             let Some(change) = self.layers.get::<Changes>(&place)? else {
                 // Compaction keeps every change after the compacted revision. Before it, only superseded
                 // changes and deletions are removed.
-                assert!(
-                    place.0 < self.horizons().newest(),
-                    "a change names {}/{}, but changes lack it",
-                    place.0,
-                    place.1
-                );
+                if place.0 >= self.horizons().newest() {
+                    return Err(self.layers.view.lacks_change(place));
+                }
                 return Ok(None);
             };
             if place <= bound {

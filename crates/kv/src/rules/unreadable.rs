@@ -8,12 +8,21 @@
 //! applied in part. The refusals that ZooKeeper's and Consul's commands record have no conversion from it.
 
 use crate::error::Error;
+use crate::store::file::FILE;
 use crate::store::view::ReadError;
 
 /// Why this member cannot finish a command. The store may hold a part of the command's writes.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub(crate) struct Unreadable(Box<str>);
+
+impl Unreadable {
+    /// A row is missing, although other rows say that it exists.
+    #[cold]
+    pub(crate) fn missing(what: &str) -> Unreadable {
+        Unreadable(format!("the file `{FILE}` is corrupt: {what} is missing").into())
+    }
+}
 
 impl From<ReadError> for Unreadable {
     #[cold]

@@ -79,7 +79,9 @@ impl ReadView {
                 // The first change at or before the compacted revision is the last that a read can reach.
                 let is_oldest = place.0 <= compacted;
                 let Some(change) = reader.layers.get::<Changes>(&place)? else {
-                    assert!(is_oldest, "a key names the change {place:?}, but changes lack it");
+                    if !is_oldest {
+                        return Err(reader.layers.view.lacks_change(place).into());
+                    }
                     next = None;
                     break;
                 };

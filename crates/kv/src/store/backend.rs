@@ -21,7 +21,8 @@ use quorate_base::disk::is_full;
 use quorate_marks::reached;
 use redb::StorageBackend;
 
-use crate::store::checked::{ChecksummedFile, FirstDamage, damage_error};
+use crate::store::checked::{ChecksummedFile, damage_error};
+use crate::store::first_damage::FirstDamage;
 use crate::store::layout::BLOCK;
 use crate::store::lock::lock;
 use crate::store::reserve::Reserve;
@@ -109,13 +110,9 @@ impl Backend {
         self.file.damage()
     }
 
-    /// Replaces an error of redb by the damage behind it. After damage redb only reports that an earlier
-    /// operation failed.
-    pub(crate) fn explain(&self, error: io::Error) -> io::Error {
-        match self.damage().get() {
-            Some(damage) => damage_error(damage),
-            None => error,
-        }
+    /// Lets all further writes fail, including those with which redb closes the file.
+    pub(crate) fn refuse_writes(&self, why: String) {
+        lock(&self.writer).failure.get_or_insert(why);
     }
 
     /// Bytes written to the file since it was opened, without those that had to wait for room. They show the
@@ -137,6 +134,10 @@ impl Backend {
     /// Runs a call that changes the file. After one has failed, all others do.
     fn change<T>(&self, call: impl FnOnce(&mut Writer) -> io::Result<T>) -> io::Result<T> {
         let mut writer = lock(&self.writer);
+        // In a damaged file, redb may take intact pages for free ones.
+        if let Some(damage) = self.damage().get() {
+            return Err(damage_error(damage));
+        }
         if let Some(failure) = &writer.failure {
             return Err(io::Error::other(format!("cannot write the store: {failure}")));
         }

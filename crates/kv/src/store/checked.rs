@@ -17,11 +17,12 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::{Disk, DiskFile};
 
 use crate::error::Damage;
+use crate::store::first_damage::FirstDamage;
 use crate::store::layout::{BLOCK, GROUP, HEAD, blocks_in, place, slots, sums_at};
 use crate::store::lock::lock;
 
@@ -42,16 +43,12 @@ const UNKNOWN_GENERATION: u64 = 1 << 32;
 /// The operating system's error for a sector that cannot be read.
 const EIO: i32 = 5;
 
-/// The first damage found in a file. All its readers share it.
-pub(crate) type FirstDamage = Arc<OnceLock<Damage>>;
-
 /// The bytes of the file whose checksum is wrong.
 type Mismatch = Range<u64>;
 
 /// The file.
 #[derive(Debug)]
 pub(crate) struct ChecksummedFile {
-    name: String,
     file: Arc<dyn DiskFile>,
     /// Each store in a directory has the next generation. It is part of every checksum, so that a block of an
     /// earlier store does not pass for one of this.
@@ -82,7 +79,7 @@ pub(crate) fn generation(disk: &dyn Disk, name: &str) -> io::Result<u64> {
     }
     match ChecksummedFile::open(name, disk.open(name, false)?) {
         Ok(file) => Ok(file.generation),
-        Err(error) if error.get_ref().is_some_and(|inner| inner.is::<Damage>()) => Ok(UNKNOWN_GENERATION),
+        Err(error) if is_damage(&error) => Ok(UNKNOWN_GENERATION),
         Err(error) => Err(error),
     }
 }
@@ -123,7 +120,6 @@ impl ChecksummedFile {
         }
         let version = u32::from_le_bytes(head[8..12].try_into().expect("four bytes"));
         if version != VERSION {
-            let name = &this.name;
             let text = format!(
                 "the file `{name}` has format version {version}, but this release supports version \
                      {VERSION}"
@@ -136,14 +132,13 @@ impl ChecksummedFile {
 
     fn new(name: &str, file: Arc<dyn DiskFile>) -> ChecksummedFile {
         ChecksummedFile {
-            name: name.to_owned(),
             file,
             generation: 0,
             no_header: AtomicBool::new(false),
             writer: Mutex::default(),
             writes: AtomicU64::new(0),
             groups: RwLock::default(),
-            damage: FirstDamage::default(),
+            damage: FirstDamage::new(name),
         }
     }
 
@@ -297,12 +292,7 @@ impl ChecksummedFile {
     }
 
     fn damaged(&self, bytes: Range<u64>, why: &str) -> io::Error {
-        let damage = self.damage.get_or_init(|| Damage {
-            file: self.name.clone(),
-            bytes,
-            why: why.to_owned(),
-        });
-        damage_error(damage)
+        damage_error(self.damage.record_at(bytes, why))
     }
 }
 
@@ -359,6 +349,11 @@ impl DiskFile for ChecksummedFile {
 /// Damage as an I/O error.
 pub(crate) fn damage_error(damage: &Damage) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, damage.clone())
+}
+
+/// Whether the error is one of [`damage_error`].
+pub(crate) fn is_damage(error: &io::Error) -> bool {
+    error.get_ref().is_some_and(|inner| inner.is::<Damage>())
 }
 
 fn bytes_of(blocks: &Range<u64>) -> usize {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::io;
+use std::ops::Deref;
 use std::sync::Arc;
 
 use quorate_base::Disk;
@@ -11,10 +12,12 @@ use redb::{
     Builder, Database, ReadTransaction, ReadableDatabase, ReadableTable, TableError, WriteTransaction,
 };
 
+use crate::codec::DecodeError;
 use crate::options::Options;
 use crate::store::backend::Backend;
 use crate::store::buffered::Buffered;
 use crate::store::checked::{self, ChecksummedFile};
+use crate::store::first_damage::FirstDamage;
 use crate::store::meta::{self, Flushed, Format};
 use crate::store::recent::{Parts, Recent};
 use crate::store::reserve::Reserve;
@@ -44,10 +47,31 @@ const MAX_WRITE_BUFFER: usize = 12 << 20;
 #[error("{FILE} is empty although it was completely written: the disk has lost its contents")]
 pub(crate) struct EmptyFile;
 
+/// redb's database. Closing it commits once more, which may panic if the file is damaged.
+pub(crate) struct Engine(Option<Database>, FirstDamage);
+
+impl Deref for Engine {
+    type Target = Database;
+
+    fn deref(&self) -> &Database {
+        self.0.as_ref().expect("it is open until it is dropped")
+    }
+}
+
+impl Drop for Engine {
+    fn drop(&mut self) {
+        // The file is then as after a crash. If it is used again, its next commit reports the damage.
+        let _ = self.1.guard(|| {
+            drop(self.0.take());
+            Ok(())
+        });
+    }
+}
+
 /// An open database file.
 #[derive(Clone)]
 pub(crate) struct File {
-    pub(crate) db: Arc<Database>,
+    pub(crate) db: Arc<Engine>,
     pub(crate) backend: Backend,
 }
 
@@ -70,11 +94,14 @@ impl File {
     fn new(file: ChecksummedFile, cache_bytes: usize) -> io::Result<File> {
         let backend = Backend::new(file, cache_bytes);
         let buffered = Buffered::new(backend.clone(), (cache_bytes / 8).min(MAX_WRITE_BUFFER));
-        let db = Builder::new()
-            .set_cache_size(cache_bytes)
-            .create_with_backend(buffered)
-            .map_err(engine)?;
-        let db = Arc::new(db);
+        let open = || {
+            Builder::new()
+                .set_cache_size(cache_bytes)
+                .create_with_backend(buffered)
+                .map_err(engine)
+        };
+        let db = backend.damage().guard(open)?;
+        let db = Arc::new(Engine(Some(db), backend.damage().clone()));
         Ok(File { db, backend })
     }
 
@@ -160,16 +187,17 @@ impl File {
 
     /// The state that the file holds.
     pub(crate) fn state(&self) -> io::Result<Flushed> {
+        self.backend.damage().guard(|| self.read_state())
+    }
+
+    fn read_state(&self) -> io::Result<Flushed> {
         let txn = self.db.begin_read().map_err(engine)?;
         let mut flushed = state_record(&txn)?;
         flushed.recent = recent(&txn)?;
         let table = txn.open_table(meta::TABLE).map_err(engine)?;
         if let Some(row) = table.get(meta::SWEPT_KEY).map_err(engine)? {
             let ([zookeeper, consul], []) = row.value().as_chunks() else {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidData,
-                    format!("{FILE} has an invalid compaction record"),
-                ));
+                return Err(io::Error::other(DecodeError::Short("the compaction record")));
             };
             flushed.swept = [*zookeeper, *consul].map(i64::from_be_bytes);
         }
@@ -179,12 +207,16 @@ impl File {
 
 /// The state without the rows of the table `recent`.
 pub(crate) fn state_record(txn: &ReadTransaction) -> io::Result<Flushed> {
-    let invalid = |text: String| io::Error::new(io::ErrorKind::InvalidData, text);
     let table = txn.open_table(meta::TABLE).map_err(engine)?;
     let row = table.get(meta::KEY).map_err(engine)?;
-    let row = row.ok_or_else(|| invalid(format!("{FILE} has no state record")))?;
-    Flushed::decode(row.value(), &[Format::Store, Format::ExtendedStore])
-        .map_err(|e| invalid(format!("state record of {FILE}: {e}")))
+    decode_state(row.as_ref().map(|row| row.value()))
+}
+
+/// Decodes the state record. A missing one is damage, but one that does not decode may be of a later release.
+pub(crate) fn decode_state(row: Option<&[u8]>) -> io::Result<Flushed> {
+    let row = row.ok_or_else(|| io::Error::other(DecodeError::Short("the state record")))?;
+    Flushed::decode(row, &[Format::Store, Format::ExtendedStore])
+        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("state record of {FILE}: {e}")))
 }
 
 /// The rows in the table `recent`.

@@ -8,12 +8,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_base::Index;
-use redb::Database;
 
 use crate::options::Options;
 use crate::store::backend::Backend;
 use crate::store::compaction::compact;
-use crate::store::file::{File, begin, commit};
+use crate::store::file::{Engine, File, begin, commit};
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
 use crate::store::reserve::Reserve;
@@ -147,7 +146,7 @@ impl Shared {
 pub(crate) struct Flush {
     /// What is on disk before the job.
     pub(crate) view: Arc<View>,
-    pub(crate) db: Arc<Database>,
+    pub(crate) db: Arc<Engine>,
     pub(crate) backend: Backend,
     pub(crate) shared: Arc<Shared>,
     pub(crate) frozen: Option<Arc<Frozen>>,
@@ -168,7 +167,7 @@ impl Flush {
     /// Runs the job. A full disk is no error. Any other failure is final.
     pub(crate) fn run(self) -> io::Result<()> {
         let _writing = self.shared.writing();
-        self.try_run().map_err(|error| self.backend.explain(error))
+        self.backend.damage().guard(|| self.try_run())
     }
 
     fn try_run(&self) -> io::Result<()> {

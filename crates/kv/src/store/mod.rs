@@ -6,7 +6,7 @@
 //! | rows | their definition in [`row`], [`table`] in memory and its [`chunked_map`], a [`bulk_delete`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
 //! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
 //! | the file | [`file`], redb's [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
-//! | damage | [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
+//! | damage | the [`first_damage`] in a file, [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
 
 pub(crate) mod backend;
 
@@ -19,6 +19,7 @@ mod chunked_map;
 mod compaction;
 mod damage_marker;
 pub(crate) mod file;
+mod first_damage;
 pub(crate) mod flush;
 pub mod layout;
 mod lock;

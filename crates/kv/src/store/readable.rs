@@ -12,8 +12,9 @@ use redb::{Database, ReadTransaction, ReadableDatabase};
 
 use crate::error::Damage;
 use crate::ranges::interval::prefix_end;
-use crate::store::checked::{ChecksummedFile, FirstDamage, damage_error};
+use crate::store::checked::{ChecksummedFile, damage_error};
 use crate::store::file::{FILE, engine, open_if_there};
+use crate::store::first_damage::FirstDamage;
 use crate::store::row::Definition;
 use crate::store::scrub::open_read_only;
 

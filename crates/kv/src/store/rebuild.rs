@@ -6,12 +6,11 @@ use std::sync::Arc;
 
 use quorate_base::{DamageKind, Disk};
 
-use crate::error::Damage;
 use crate::options::Options;
+use crate::store::checked::is_damage;
 use crate::store::file::{EmptyFile, FILE, File, remove_if_there};
 use crate::store::meta::Flushed;
 use crate::store::placeholder::MemoryDisk;
-use crate::store::view::ReadError;
 use crate::store::write_errors::RecordingDisk;
 use crate::store::{Store, damage_marker};
 
@@ -26,16 +25,12 @@ pub(crate) fn corrupt(why: impl ToString) -> io::Error {
 /// Converts an error that means a damaged file to the form that starts a repair. Others stay as they are: a new
 /// file does not help against a failed write, and must not replace that of a later release.
 pub(crate) fn as_damage(error: io::Error) -> io::Error {
-    let is_damage = error.get_ref().is_some_and(|inner| {
-        inner.is::<Damage>()
-            || inner.is::<EmptyFile>()
-            || matches!(
-                inner.downcast_ref(),
-                Some(ReadError::Damaged(_) | ReadError::Row { .. })
-            )
-            || matches!(inner.downcast_ref(), Some(redb::Error::Corrupted(_)))
-    });
-    if is_damage { corrupt(error) } else { error }
+    let is_empty = error.get_ref().is_some_and(|inner| inner.is::<EmptyFile>());
+    if is_empty || is_damage(&error) {
+        corrupt(error)
+    } else {
+        error
+    }
 }
 
 impl Store {

@@ -19,7 +19,7 @@ use std::io;
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::codec::{put_bytes, put_varint};
+use crate::codec::{DecodeError, put_bytes, put_varint};
 use crate::store::row::{Definition, Keys, Layer, OnDisk, Row};
 
 /// The table `recent`.
@@ -438,7 +438,7 @@ fn read_part(part: &[u8]) -> io::Result<(Sweep, Sweep, Rows<'_>)> {
 fn damaged() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,
-        "a row of the table `recent` is corrupt",
+        DecodeError::Short("a part of the table `recent`"),
     )
 }
 

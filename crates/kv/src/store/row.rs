@@ -70,8 +70,8 @@ pub(crate) trait Row: OnDisk {
     /// Decodes a value from all of `bytes`.
     fn get_value(bytes: &[u8]) -> Result<Self::Value, DecodeError>;
     /// Decodes the value of a row in a view, with what stands in other tables.
-    fn read_value(_: &Self::Key, bytes: &[u8], _: &View) -> Result<Self::Value, ReadError> {
-        Self::get_value(bytes).map_err(ReadError::row::<Self>)
+    fn read_value(_: &Self::Key, bytes: &[u8], view: &View) -> Result<Self::Value, ReadError> {
+        Self::get_value(bytes).map_err(|error| view.undecodable::<Self>(error))
     }
     /// The rows within the bounds after a bulk delete.
     fn derive<'a>(
@@ -344,7 +344,7 @@ impl Row for Changes {
     }
 
     fn read_value(place: &Place, bytes: &[u8], view: &View) -> Result<Change, ReadError> {
-        let (mut change, pieces) = Change::decode(bytes).map_err(ReadError::row::<Self>)?;
+        let (mut change, pieces) = Change::decode(bytes).map_err(|error| view.undecodable::<Self>(error))?;
         view.complete(place, &mut change.put, pieces)?;
         Ok(change)
     }

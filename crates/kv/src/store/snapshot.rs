@@ -122,15 +122,15 @@ impl Stream {
         };
         let bounds = (from.map_or(Bound::Unbounded, Bound::Included), Bound::Unbounded);
         let (mut key, mut value) = (Vec::new(), Vec::new());
-        for row in layers.range::<R>(&bounds).map_err(io::Error::other)? {
-            let row = row.map_err(io::Error::other)?;
+        for row in layers.range::<R>(&bounds)? {
+            let row = row?;
             if self.output.buffer.len() >= STEP {
                 return Ok(Some(row.key));
             }
             key.clear();
             value.clear();
             R::put_key(&row.key, &mut key);
-            put_value(&row.value().map_err(io::Error::other)?, &mut value);
+            put_value(&row.value()?, &mut value);
             self.output.row(tag, &key, &value);
         }
         Ok(None)

@@ -20,11 +20,12 @@ use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableH
 use thiserror::Error;
 
 use crate::codec::DecodeError;
-use crate::error::{self, Damage};
+use crate::error;
 use crate::store::chain::Place;
-use crate::store::checked::FirstDamage;
+use crate::store::checked::damage_error;
 use crate::store::chunked_map;
-use crate::store::file::{File, open_if_there};
+use crate::store::file::{File, engine, open_if_there};
+use crate::store::first_damage::FirstDamage;
 use crate::store::meta::Flushed;
 use crate::store::pieces::{self, Pieces};
 use crate::store::recent::{self, Recent};
@@ -34,36 +35,10 @@ use crate::store::table::Table;
 use deleted::Tombstones;
 pub(crate) use deleted::{Deleted, DerivedRows};
 
-/// Why the store could not be read.
+/// Why the store could not be read. If the cause is damage, the view has [recorded](FirstDamage) it.
 #[derive(Debug, Error)]
-pub(crate) enum ReadError {
-    #[error("{0}")]
-    Engine(Box<redb::Error>),
-    #[error(transparent)]
-    Damaged(#[from] Damage),
-    #[error("cannot decode a row of table {table}: {error}")]
-    Row { table: String, error: DecodeError },
-}
-
-impl ReadError {
-    /// A row that does not decode.
-    pub(crate) fn row<R: Row + ?Sized>(error: DecodeError) -> ReadError {
-        let table = R::TABLE;
-        ReadError::Row {
-            table: table.name().to_owned(),
-            error,
-        }
-    }
-
-    /// An error of redb, or the damage behind it. After damage redb only reports that an earlier operation
-    /// failed.
-    fn engine(damage: &FirstDamage, error: impl Into<redb::Error>) -> ReadError {
-        match damage.get() {
-            Some(damage) => ReadError::Damaged(damage.clone()),
-            None => ReadError::Engine(Box::new(error.into())),
-        }
-    }
-}
+#[error(transparent)]
+pub(crate) struct ReadError(io::Error);
 
 impl From<ReadError> for error::Error {
     fn from(e: ReadError) -> error::Error {
@@ -73,10 +48,7 @@ impl From<ReadError> for error::Error {
 
 impl From<ReadError> for io::Error {
     fn from(error: ReadError) -> io::Error {
-        match error {
-            ReadError::Damaged(damage) => io::Error::new(io::ErrorKind::InvalidData, damage),
-            other => io::Error::other(other),
-        }
+        error.0
     }
 }
 
@@ -107,10 +79,14 @@ impl fmt::Debug for View {
 
 impl View {
     /// Opens the latest committed state, which is `flushed`.
-    pub(crate) fn new(file: &File, flushed: &Flushed) -> Result<View, ReadError> {
+    pub(crate) fn new(file: &File, flushed: &Flushed) -> io::Result<View> {
+        file.backend.damage().guard(|| View::open(file, flushed))
+    }
+
+    fn open(file: &File, flushed: &Flushed) -> io::Result<View> {
         let damage = file.backend.damage().clone();
-        let txn = file.db.begin_read().map_err(|e| ReadError::engine(&damage, e))?;
-        let open = |table| txn.open_table(table).map_err(|e| ReadError::engine(&damage, e));
+        let txn = file.db.begin_read().map_err(engine)?;
+        let open = |table| txn.open_table(table).map_err(engine);
         Ok(View {
             tables: [
                 open(Keys::TABLE)?,
@@ -118,14 +94,55 @@ impl View {
                 open(Leases::TABLE)?,
                 open(Attached::TABLE)?,
             ],
-            pieces: open_if_there(&txn, Pieces::TABLE)
-                .map_err(|e| ReadError::engine(&damage, redb::Error::Io(e)))?,
+            pieces: open_if_there(&txn, Pieces::TABLE)?,
             recent: flushed.recent.clone(),
             revision: flushed.meta.revision,
             spans: Mutex::default(),
             damage,
             txn: Arc::new(txn),
         })
+    }
+
+    /// Whether a read or a job has found damage in the file.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.damage.get().is_some()
+    }
+
+    /// Records that the rows contradict each other.
+    #[cold]
+    pub(crate) fn inconsistent(&self, why: impl ToString) -> ReadError {
+        ReadError(damage_error(self.damage.record(why)))
+    }
+
+    /// Records that a change is missing, although another row refers to it.
+    #[cold]
+    pub(crate) fn lacks_change(&self, (main, sub): Place) -> ReadError {
+        self.inconsistent(format_args!("the change {main}/{sub} is missing"))
+    }
+
+    /// Records that a row does not decode.
+    #[cold]
+    pub(crate) fn undecodable<R: Row + ?Sized>(&self, error: DecodeError) -> ReadError {
+        let table = R::TABLE;
+        self.inconsistent(format_args!(
+            "cannot decode a row of table {}: {error}",
+            table.name()
+        ))
+    }
+
+    /// Every read through redb runs in here.
+    #[inline]
+    fn call<T>(&self, read: impl FnOnce() -> redb::Result<T>) -> Result<T, ReadError> {
+        self.damage.guard(|| read().map_err(engine)).map_err(ReadError)
+    }
+
+    fn get_raw(&self, table: &RawTable, key: &[u8]) -> Result<Option<Raw>, ReadError> {
+        self.call(|| Ok(table.get(key)?.inspect(check_bounds)))
+    }
+
+    fn range_raw<R: Row>(&self, bounds: Bounds<&[u8]>) -> Result<RawRange<'_>, ReadError> {
+        let rows = self.call(|| self.table::<R>().range::<&[u8]>(bounds))?;
+        Ok(RawRange { rows, view: self })
     }
 
     /// See [`Recent::memory`].
@@ -157,12 +174,11 @@ impl View {
         for number in 0..pieces {
             key.clear();
             pieces::put_key(place, number, &mut key);
-            let row = self.pieces.as_ref().map(|table| table.get(key.as_slice()));
-            let piece = row
-                .transpose()
-                .map_err(|e| ReadError::engine(&self.damage, e))?
-                .flatten();
-            found.push(piece.ok_or_else(|| ReadError::row::<Changes>(DecodeError::Short("a long value")))?);
+            let piece = self
+                .pieces
+                .as_ref()
+                .map_or(Ok(None), |table| self.get_raw(table, &key))?;
+            found.push(piece.ok_or_else(|| self.undecodable::<Changes>(DecodeError::Short("a long value")))?);
         }
         let parts = found
             .iter()
@@ -188,14 +204,14 @@ impl View {
         if let Some(value) = self.recent::<R>().and_then(|recent| recent.get(&bytes)) {
             return read(value).map(Some);
         }
-        let row = self.table::<R>().get(bytes.as_slice());
-        let row = row.map_err(|e| ReadError::engine(&self.damage, e))?;
+        let row = self.get_raw(self.table::<R>(), &bytes)?;
         row.map(|value| read(value.value())).transpose()
     }
 
     /// The version that the row of `changes` at `place` contains; `None` for a deletion.
     fn read_put(&self, place: &Place, row: &[u8]) -> Result<Option<Version>, ReadError> {
-        let (mut put, pieces) = Change::decode_put(row).map_err(ReadError::row::<Changes>)?;
+        let (mut put, pieces) =
+            Change::decode_put(row).map_err(|error| self.undecodable::<Changes>(error))?;
         self.complete(place, &mut put, pieces)?;
         Ok(put)
     }
@@ -213,32 +229,57 @@ impl View {
             lower.as_ref().map(Vec::as_slice),
             upper.as_ref().map(Vec::as_slice),
         );
-        let range = self
-            .table::<R>()
-            .range::<&[u8]>(bounds)
-            .map_err(|e| ReadError::engine(&self.damage, e))?;
+        let range = self.range_raw::<R>(bounds)?;
         let recent = self.recent::<R>().map(|recent| recent.range(bounds));
         Ok(DiskRange {
             table: range.peekable(),
             recent: recent.unwrap_or_default().peekable(),
-            damage: self.damage.clone(),
+            view: self,
             row: std::marker::PhantomData,
         })
     }
 }
 
+/// An encoded key or value in one of redb's pages.
+type Raw = AccessGuard<'static, &'static [u8]>;
+
+/// redb panics on access if a malformed page puts a row outside itself. This makes that happen within [`View::call`].
+#[inline]
+fn check_bounds(raw: &Raw) {
+    let _ = raw.value();
+}
+
+/// The encoded rows in a range of a table.
+struct RawRange<'a> {
+    rows: redb::Range<'static, &'static [u8], &'static [u8]>,
+    view: &'a View,
+}
+
+impl Iterator for RawRange<'_> {
+    type Item = Result<(Raw, Raw), ReadError>;
+
+    #[inline]
+    fn next(&mut self) -> Option<Self::Item> {
+        let next = || {
+            let row = self.rows.next().transpose()?;
+            Ok(row.inspect(|(key, value)| [key, value].into_iter().for_each(check_bounds)))
+        };
+        self.view.call(next).transpose()
+    }
+}
+
 /// A range of a view. Keys are decoded, values are not yet.
 struct DiskRange<'a, R> {
-    table: Peekable<redb::Range<'static, &'static [u8], &'static [u8]>>,
+    table: Peekable<RawRange<'a>>,
     /// These rows override those of the table.
     recent: Peekable<recent::Rows<'a>>,
-    damage: FirstDamage,
+    view: &'a View,
     row: std::marker::PhantomData<R>,
 }
 
 /// The encoded value of a row.
 enum Value<'a> {
-    Table(AccessGuard<'static, &'static [u8]>),
+    Table(Raw),
     Recent(&'a [u8]),
 }
 
@@ -266,13 +307,13 @@ impl<'a, R: Row> Iterator for DiskRange<'a, R> {
             }
             if order.is_ge() {
                 let (key, value) = self.recent.next()?;
-                let key = R::get_key(key).map_err(ReadError::row::<R>);
+                let key = R::get_key(key).map_err(|error| self.view.undecodable::<R>(error));
                 return Some(key.map(|key| (key, Value::Recent(value))));
             }
         }
-        let row = self.table.next()?.map_err(|e| ReadError::engine(&self.damage, e));
+        let row = self.table.next()?;
         Some(row.and_then(|(key, value)| {
-            let key = R::get_key(key.value()).map_err(ReadError::row::<R>)?;
+            let key = R::get_key(key.value()).map_err(|error| self.view.undecodable::<R>(error))?;
             Ok((key, Value::Table(value)))
         }))
     }
@@ -333,7 +374,7 @@ impl<'a> Layers<'a> {
 
     fn rows<R: Row>(self, bounds: &Bounds<R::Key>, tombstones: Tombstones) -> Result<Rows<'a, R>, ReadError> {
         let (frozen, lower) = match self.after_bulk_delete() {
-            None => (self.frozen, Lower::Disk(self.view.range::<R>(bounds)?, self.view)),
+            None => (self.frozen, Lower::Disk(self.view.range::<R>(bounds)?)),
             Some((deleted, frozen)) => {
                 let rows = R::derive(
                     Deleted {
@@ -369,7 +410,7 @@ pub(crate) struct Rows<'a, R: Row> {
 /// The rows below those of the memory tables.
 #[expect(clippy::large_enum_variant, reason = "the large variant is the usual one")]
 enum Lower<'a, R: Row> {
-    Disk(DiskRange<'a, R>, &'a View),
+    Disk(DiskRange<'a, R>),
     Derived(DerivedRows<'a, R>),
 }
 
@@ -378,9 +419,9 @@ impl<'a, R: Row> Iterator for Lower<'a, R> {
 
     fn next(&mut self) -> Option<Self::Item> {
         match self {
-            Lower::Disk(rows, view) => Some(rows.next()?.map(|(key, value)| Found {
+            Lower::Disk(rows) => Some(rows.next()?.map(|(key, value)| Found {
                 key,
-                value: Slot::Disk(value, view),
+                value: Slot::Disk(value, rows.view),
             })),
             Lower::Derived(rows) => rows.next(),
         }
@@ -416,7 +457,7 @@ impl Found<'_, Keys> {
         match &self.value {
             Slot::Memory(latest) => Ok(Summary::from(*latest)),
             Slot::Derived(latest) => Ok(Summary::from(&**latest)),
-            Slot::Disk(row, _) => Summary::decode(row.bytes()).map_err(ReadError::row::<Keys>),
+            Slot::Disk(row, view) => keys::decode(row.bytes(), view),
         }
     }
 }

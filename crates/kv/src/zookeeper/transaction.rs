@@ -107,7 +107,10 @@ impl<'a> Transaction<'a> {
     fn update(&mut self, path: &Bytes, change: impl FnOnce(&mut Node)) -> Result<&Node, Unreadable> {
         let entry = self.entry(path)?;
         entry.is_changed = true;
-        let node = entry.node.as_mut().expect("the node was found, or has a child");
+        let node = entry
+            .node
+            .as_mut()
+            .ok_or_else(|| Unreadable::missing("the parent of a ZooKeeper node"))?;
         change(node);
         Ok(node)
     }
@@ -287,7 +290,10 @@ impl<'a> Transaction<'a> {
     /// Deletes a node that exists and has no children.
     pub fn remove(&mut self, path: &Bytes) -> Result<(), Unreadable> {
         let entry = self.entry(path)?;
-        let node = entry.node.take().expect("only existing nodes are removed");
+        let node = entry
+            .node
+            .take()
+            .ok_or_else(|| Unreadable::missing("a ZooKeeper node"))?;
         entry.is_changed = true;
         self.notify(ChangeKind::Deleted, path, node.acl);
         self.update_parent(path, |parent| parent.num_children -= 1)

@@ -18,9 +18,12 @@ impl Found<'_, Changes> {
         match &self.value {
             Slot::Memory(change) => Ok((&change.key[..], 0)),
             Slot::Derived(change) => Ok((&change.key[..], 0)),
-            Slot::Disk(row, _) => {
+            Slot::Disk(row, view) => {
                 let key = Reader(row.bytes()).slice("key");
-                Ok((key.map_err(ReadError::row::<Changes>)?, row.bytes().len()))
+                Ok((
+                    key.map_err(|error| view.undecodable::<Changes>(error))?,
+                    row.bytes().len(),
+                ))
             }
         }
     }

@@ -191,7 +191,10 @@ impl<'a> Deleted<'a> {
                 return Ok(number);
             }
         }
-        unreachable!("the layers below a bulk delete keep its keys")
+        Err(self
+            .below
+            .view
+            .inconsistent("a key is missing from the range or lease that it belongs to"))
     }
 
     /// The deletions from this number on: the place of each, its key, and the key's row before it.
@@ -203,7 +206,10 @@ impl<'a> Deleted<'a> {
             let (key, latest) = found?;
             let latest = match latest {
                 Some(latest) => latest,
-                None => self.below.get::<Keys>(&key)?.expect("an attached key exists"),
+                None => self
+                    .below
+                    .get::<Keys>(&key)?
+                    .ok_or_else(|| self.below.view.inconsistent("a key of a lease is missing"))?,
             };
             Ok((self.place(at), key, latest))
         })))

@@ -6,7 +6,7 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 
-use super::{Bounds, Layers, MemoryRange, ReadError};
+use super::{Bounds, Layers, MemoryRange, ReadError, View};
 use crate::store::recent;
 use crate::store::row::{Keys, Summary};
 use crate::store::table::Table;
@@ -19,6 +19,7 @@ struct Overlay<'a> {
     active: MemoryRange<'a, Keys>,
     frozen: Option<MemoryRange<'a, Keys>>,
     recent: Peekable<recent::Rows<'a>>,
+    view: &'a View,
 }
 
 impl<'a> Overlay<'a> {
@@ -35,7 +36,7 @@ impl<'a> Overlay<'a> {
         // The topmost layer that has the key decides. The others skip the key.
         let mut row = None;
         if let Some((_, bytes)) = self.recent.next_if(|(other, _)| *other == key) {
-            row = Some(decode(bytes)?);
+            row = Some(decode(bytes, self.view)?);
         }
         for range in self.frozen.iter_mut().chain([&mut self.active]) {
             if let Some((_, latest)) = range.next_if(|(other, _)| other[..] == *key) {
@@ -47,8 +48,8 @@ impl<'a> Overlay<'a> {
 }
 
 #[inline]
-fn decode(row: &[u8]) -> Result<Summary, ReadError> {
-    Summary::decode(row).map_err(ReadError::row::<Keys>)
+pub(super) fn decode(row: &[u8], view: &View) -> Result<Summary, ReadError> {
+    Summary::decode(row).map_err(|error| view.undecodable::<Keys>(error))
 }
 
 impl<'a> Layers<'a> {
@@ -77,11 +78,11 @@ impl<'a> Layers<'a> {
             active: memory(self.active),
             frozen: self.frozen.map(memory),
             recent: recent.unwrap_or_default().peekable(),
+            view: self.view,
         };
-        let engine = |error| ReadError::engine(&self.view.damage, error);
         let mut above = overlay.next()?;
-        'disk: for row in self.view.table::<Keys>().range::<&[u8]>(slices).map_err(engine)? {
-            let (key, value) = row.map_err(engine)?;
+        'disk: for row in self.view.range_raw::<Keys>(slices)? {
+            let (key, value) = row?;
             let key = key.value();
             while let Some((other, row)) = above {
                 let order = other.cmp(key);
@@ -98,7 +99,7 @@ impl<'a> Layers<'a> {
                     continue 'disk;
                 }
             }
-            if visit(key, decode(value.value())?)?.is_break() {
+            if visit(key, decode(value.value(), self.view)?)?.is_break() {
                 return Ok(());
             }
         }
