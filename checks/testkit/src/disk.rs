@@ -331,10 +331,17 @@ impl MemDisk {
             let (new, old) = (state.names.get(name), state.durable_names.get(name));
             let chosen = if new == old || choose(1) == 1 { new } else { old };
             if let Some(inode) = chosen {
-                files.insert(name.clone(), contents[*inode].clone());
+                files.insert(name.clone(), *inode);
             }
         }
-        MemDisk::of(&files)
+        // A rename is atomic: a file that did not get its new name still has the old one.
+        for (name, inode) in &state.durable_names {
+            if state.names.values().any(|it| it == inode) && !files.values().any(|it| it == inode) {
+                files.entry(name.clone()).or_insert(*inode);
+            }
+        }
+        let file = |(name, inode): (String, usize)| (name, contents[inode].clone());
+        MemDisk::of(&files.into_iter().map(file).collect())
     }
 
     /// Makes a reading call.
