@@ -33,7 +33,7 @@ pub struct Part {
 }
 
 /// Writes a snapshot on a thread of its own: the database, and in the last part its SHA-256. It ends early if
-/// the receiver is dropped.
+/// the receiver is dropped, and with [`io::ErrorKind::ConnectionAborted`] if the store is closed meanwhile.
 pub fn export(view: ReadView, members: Vec<MemberInfo>) -> mpsc::Receiver<io::Result<Part>> {
     let (parts, taken) = mpsc::channel(AHEAD);
     tokio::task::spawn_blocking(move || {
@@ -49,13 +49,26 @@ pub fn export(view: ReadView, members: Vec<MemberInfo>) -> mpsc::Receiver<io::Re
                 tracing::warn!("the client stopped reading a snapshot");
             }
             Err(error) => {
-                tracing::error!(%error, "cannot write a snapshot");
+                if error.kind() == io::ErrorKind::ConnectionAborted {
+                    tracing::warn!("a shutdown or a repair has ended a snapshot");
+                } else {
+                    tracing::error!(%error, "cannot write a snapshot");
+                }
                 // The reader may be gone, too.
                 let _ = output.parts.blocking_send(Err(error));
             }
         }
     });
     taken
+}
+
+fn read_error(error: quorate_kv::Error) -> io::Error {
+    let kind = if error.is_closed() {
+        io::ErrorKind::ConnectionAborted
+    } else {
+        io::ErrorKind::Other
+    };
+    io::Error::new(kind, error)
 }
 
 struct Output {
@@ -68,7 +81,7 @@ struct Output {
 impl Output {
     /// Reads the whole state twice: first to see where everything will be.
     fn write_all_of(&mut self, view: &ReadView, members: &[MemberInfo]) -> io::Result<u64> {
-        let contents = view.contents().map_err(io::Error::other)?;
+        let contents = view.contents().map_err(read_error)?;
         let fill = |out: &mut Buckets<'_>| fill(out, view, &contents, members);
         let layout = Layout::of(fill)?;
         self.remaining = layout.len();
@@ -121,8 +134,8 @@ fn fill(
     out.begin(KEYS);
     // A new store has revision 1 and no change.
     let mut last = 1;
-    for event in view.events().map_err(io::Error::other)? {
-        let event = event.map_err(io::Error::other)?;
+    for event in view.events().map_err(read_error)? {
+        let event = event.map_err(read_error)?;
         last = event.kv.mod_revision;
         let (key, value) = event_row(event);
         out.put(&key, &value)?;

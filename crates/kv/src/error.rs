@@ -111,6 +111,13 @@ pub enum Error {
 }
 
 impl Error {
+    /// Whether a read failed only because a shutdown or a repair has closed the store. This enum is exhaustive and
+    /// released, so that cannot have a variant.
+    #[doc(hidden)]
+    pub fn is_closed(&self) -> bool {
+        matches!(self, Error::Storage(why) if *why == redb::Error::DatabaseClosed.to_string())
+    }
+
     /// The status code of the error.
     pub fn code(&self) -> Code {
         match self {

@@ -16,7 +16,7 @@ pub use kinds::{LoginError, MembershipError, MemoryError, UnpageableRange};
 pub enum Error {
     /// The store refused the request: it is invalid, not permitted, or an alarm is active.
     #[error(transparent)]
-    Store(#[from] quorate_kv::Error),
+    Store(quorate_kv::Error),
     /// The request did not change the store, so it is safe to retry. A failed lease renewal may still have
     /// postponed the lease's expiry.
     #[error("{}", not_executed(*.0))]
@@ -184,6 +184,16 @@ impl Error {
     #[doc(hidden)]
     pub fn mismatched_response() -> Error {
         Error::Internal("etcdserver: the state machine answered another kind of request".into())
+    }
+}
+
+impl From<quorate_kv::Error> for Error {
+    fn from(error: quorate_kv::Error) -> Error {
+        if error.is_closed() {
+            Error::Stopped
+        } else {
+            Error::Store(error)
+        }
     }
 }
 

@@ -66,8 +66,10 @@ fn responses(handles: Arc<Handles>, snapshot: SnapshotView) -> ResponseStream<pb
         if handles.lifecycle() == Lifecycle::Repairing {
             return Err(status(Error::Joining));
         }
-        let part =
-            part.map_err(|error| Status::internal(format!("etcdserver: the snapshot failed: {error}")))?;
+        let part = part.map_err(|error| match error.kind() {
+            std::io::ErrorKind::ConnectionAborted => status(Error::Stopped),
+            _ => Status::internal(format!("etcdserver: the snapshot failed: {error}")),
+        })?;
         Ok(pb::SnapshotResponse {
             header: None,
             remaining_bytes: part.remaining,
