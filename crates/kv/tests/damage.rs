@@ -5,6 +5,7 @@
 
 mod repair;
 mod salvage;
+mod structure;
 
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -129,7 +129,9 @@ fn the_store_of_the_first_release_opens_and_goes_on() {
     // The fixture is in the middle of a compaction.
     let compacted = kv.compacted_revision();
     assert!(!kv.physically_compacted(compacted));
+    crate::support::assert_intact(&kv);
     jobs(&mut kv, true);
+    crate::support::assert_intact(&kv);
     assert!(kv.physically_compacted(compacted));
     assert_eq!(state(&kv), STATE, "compacted");
     let defragmentation = kv.defragment();

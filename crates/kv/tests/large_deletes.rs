@@ -268,6 +268,7 @@ fn compact_in_steps(restarts: bool) {
         pair.run(&Command::Put(put("last", "")));
         for _ in 0..steps {
             pair.small.job(true).unwrap()().unwrap();
+            crate::support::assert_intact(&pair.small);
         }
         assert!(!pair.small.physically_compacted(revision));
         pair.compare();
@@ -339,7 +340,10 @@ proptest! {
             pair.apply(entry.bytes);
             match next {
                 0 if job.is_none() => job = pair.small.job(true),
-                1 => job.take().map_or(Ok(()), |job| job()).unwrap(),
+                1 => {
+                    job.take().map_or(Ok(()), |job| job()).unwrap();
+                    crate::support::assert_intact(&pair.small);
+                }
                 _ => {}
             }
             prop_assert_eq!(pair.small.hash(), pair.large.hash());

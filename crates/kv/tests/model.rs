@@ -169,6 +169,7 @@ impl World {
     fn finish(&mut self) {
         if let Some(job) = self.job.take() {
             job().unwrap();
+            crate::support::assert_intact(&self.kv);
         }
     }
 

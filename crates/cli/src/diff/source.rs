@@ -279,7 +279,11 @@ fn replace_store(store: &Path, log: Option<Log>, scratch: &Path, findings: &mut 
                 .keys
                 .iter()
                 .map(|key| format!("the value of {}", readable(key)));
-            findings.unread.extend(keys);
+            let unconfirmed = loss
+                .unconfirmed
+                .iter()
+                .map(|key| format!("any later change of {}", readable(key)));
+            findings.unread.extend(keys.chain(unconfirmed));
             for (after, before) in &loss.uncertain {
                 let after = after.as_ref().map_or("the first key".into(), |key| readable(key));
                 let before = before.as_ref().map_or("the last key".into(), |key| readable(key));

@@ -62,6 +62,15 @@ pub(super) fn describe(report: &Report, loss: &StoreLoss, line: &mut impl FnMut(
             &format!("unknown changes: any key{bounds} may be missing, outdated, or back after its deletion"),
         );
     }
+    if !loss.unconfirmed.is_empty() {
+        line(
+            "Warning:",
+            "these keys may be outdated, or back after their deletion:",
+        );
+        loss.unconfirmed
+            .iter()
+            .for_each(|key| line("", &output::readable(key)));
+    }
     if loss.history {
         line("Lost:", "the history: only the latest revision can be read");
     }

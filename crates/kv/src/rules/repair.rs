@@ -11,7 +11,7 @@ use crate::options::Options;
 use crate::rules::kv::Kv;
 use crate::store::Store;
 use crate::store::rebuild::{as_damage, corrupt};
-use crate::store::scrub::{ScrubPosition, Scrubber};
+use crate::store::scrub::Scrubber;
 
 /// In this file, version 0.1.2 recorded that a CORRUPT alarm named its member.
 const SUSPECT_MARKER: &str = "store.suspect";
@@ -73,7 +73,7 @@ impl Kv {
     pub fn open_verified(disk: Arc<dyn Disk>, options: Options) -> io::Result<Kv> {
         let is_suspect = disk.list()?.iter().any(|name| name == SUSPECT_MARKER);
         let kv = Kv::open(disk, options).map_err(as_damage)?;
-        kv.scrubber().step(&ScrubPosition::default(), |_| false)?;
+        kv.store.verify()?;
         if kv.was_damaged() {
             return Err(corrupt("an earlier read hit a corrupt block of `store`"));
         }

@@ -1,8 +1,10 @@
 //! Copies what is intact in a damaged store to a new one, and finds out what is missing there.
 //!
-//! The table `changes` has all the data, and the index can be derived from it. If changes are unreadable, the index
-//! tells which keys had their latest change among them. Their earlier changes are left out too, so that neither an
-//! old value nor a deleted key comes back.
+//! The table `changes` has all the data, and the index can be derived from it. If changes are unreadable or missing,
+//! the index tells which keys had their latest change among them. Their earlier changes are left out too, so that
+//! neither an old value nor a deleted key comes back.
+//!
+//! A change is never modified. So even an outdated page has only true changes, although it may lack some.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -12,7 +14,6 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::{Disk, Index, LogId};
 
-use crate::codec::DecodeError;
 use crate::keyspace::raise_horizon;
 use crate::options::Options;
 use crate::reserved;
@@ -20,12 +21,13 @@ use crate::rules::kv::Kv;
 use crate::rules::range::event;
 use crate::store::build::Contents;
 use crate::store::chain::Place;
-use crate::store::checked::damage_error;
-use crate::store::file::{engine, recent, state_record};
-use crate::store::pieces::{self, Pieces};
-use crate::store::readable::{Cursor, DamagedFile, Found};
-use crate::store::row::{Change, Changes, Keys, Leases, OnDisk, Row, Summary};
-use crate::types::{Event, Lease};
+use crate::store::checked::if_intact;
+use crate::store::file::decode_state;
+use crate::store::meta;
+use crate::store::readable::{Orphans, Readable};
+use crate::store::recent::Recent;
+use crate::store::row::{Change, Changes, Keys, Leases, OnDisk, Row};
+use crate::types::Lease;
 
 /// The TTL in seconds of a lease whose row is unreadable. Its owner has that long to renew it.
 pub const REPLACEMENT_TTL: i64 = 60;
@@ -41,6 +43,9 @@ pub struct StoreLoss {
     /// Where the index is unreadable too: between these keys, or an end of the key space. A key there may be
     /// missing, may have an earlier value, or may be back after its deletion.
     pub uncertain: Vec<(Option<Bytes>, Option<Bytes>)>,
+    /// Keys that the index contradicts, in order. Each gets its last readable change, so it may have an earlier value,
+    /// or be back after its deletion.
+    pub unconfirmed: Vec<Bytes>,
     /// Some leases are unreadable. Those without keys are gone.
     pub leases: bool,
     /// The unreadable leases that have keys. They get [`REPLACEMENT_TTL`].
@@ -53,11 +58,17 @@ pub struct StoreSalvage {
     contents: Contents,
     /// The keys whose latest change is unreadable.
     omitted: BTreeSet<Bytes>,
+    orphans: Orphans,
+    has_reserved_keys: bool,
     loss: StoreLoss,
 }
 
-/// Unreadable changes lie strictly between these two places.
-type Gap = (Place, Place);
+/// The keys whose last readable change is later than the index says, and whether that may be a put whose deletion was
+/// compacted away.
+type Unindexed = BTreeMap<Bytes, bool>;
+
+/// The keys strictly between two others, or an end of the key space.
+type KeyRange = (Option<Bytes>, Option<Bytes>);
 
 impl StoreSalvage {
     /// Reads the whole store on `disk`, and changes nothing.
@@ -66,31 +77,69 @@ impl StoreSalvage {
     /// If the file's headers or its state record are unreadable, or if data of ZooKeeper's or Consul's clients is:
     /// their rows are only valid together.
     pub fn inspect(disk: Arc<dyn Disk>) -> io::Result<StoreSalvage> {
-        let mut file = DamagedFile::new(disk);
-        let state = file.read(state_record)?;
-        let meta = state.map_err(|damage| damage_error(&damage))?.meta;
+        let mut file = Readable::open(&*disk)?;
+        let mut salvage = StoreSalvage::of(&file)?;
+        if salvage.loss.history
+            && let Some(orphans) = if_intact(file.find_orphans(salvage.loss.uncertain.is_empty()))?
+        {
+            file.orphans = orphans;
+            salvage = StoreSalvage::of(&file)?;
+        }
+        let may_be_reserved = |(after, before): &KeyRange| {
+            salvage.has_reserved_keys
+                && after.as_ref().is_none_or(|key| key < reserved::END)
+                && before.as_ref().is_none_or(|key| key > reserved::PREFIX)
+        };
+        let StoreLoss {
+            keys,
+            uncertain,
+            unconfirmed,
+            ..
+        } = &salvage.loss;
+        if keys.iter().chain(unconfirmed).any(|key| reserved::is_key(key))
+            || uncertain.iter().any(may_be_reserved)
+        {
+            let why = "the damage affects ZooKeeper or Consul data, which cannot be kept in part";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        }
+        Ok(salvage)
+    }
 
-        let mut gaps: Vec<Gap> = Vec::new();
-        let (mut last, mut has_reserved_keys) = ((0, 0), false);
-        let mut leased = BTreeMap::new();
-        let mut changes = Cursor::new(Changes::TABLE);
-        while let Some(change) = next_change(&mut file, &mut changes)? {
-            let open_gap = gaps.last_mut().filter(|gap| gap.0 == last);
-            match (change, open_gap) {
-                (None, None) => gaps.push((last, (i64::MAX, 0))),
-                (None, Some(_)) => {}
-                (Some(Event { kv, sub, .. }), open_gap) => {
-                    last = (kv.mod_revision, sub);
-                    if let Some(gap) = open_gap {
-                        gap.1 = last;
-                    }
-                    has_reserved_keys |= reserved::is_key(&kv.key);
-                    match kv.lease {
-                        0 => leased.remove(&kv.key),
-                        lease => leased.insert(kv.key, lease),
-                    };
-                }
+    fn of(file: &Readable) -> io::Result<StoreSalvage> {
+        let meta = decode_state(file.pages.get(meta::TABLE, meta::KEY)?.as_deref())?.meta;
+        if !file.pages.has(Changes::TABLE) {
+            return Err(file.pages.inconsistent("the table changes is missing"));
+        }
+        let recent = if_intact(file.recent())?;
+
+        let (mut rows, mut has_gap, mut has_reserved_keys) = (0, false, false);
+        let (mut leased, mut unindexed) = (BTreeMap::new(), Unindexed::new());
+        for change in changes(file, meta.revision) {
+            let Some((place, Change { key, put, links })) = change? else {
+                has_gap = true;
+                continue;
+            };
+            rows += 1;
+            if let Some(before) = links
+                .before
+                .filter(|before| is_retained(&key, *before, meta.compacted))
+            {
+                has_gap |= if_intact(file.get::<Changes>(&before))?.flatten().is_none();
             }
+            has_reserved_keys |= reserved::is_key(&key);
+            if let Some(recent) = &recent {
+                match if_intact(file.latest(recent, &key))? {
+                    // Compaction may remove the index row of a deleted key before its changes.
+                    Some(None) if put.is_none() => unindexed.remove(&key),
+                    Some(None) => unindexed.insert(key.clone(), !is_retained(&key, place, meta.compacted)),
+                    Some(Some(latest)) if latest.at < place => unindexed.insert(key.clone(), false),
+                    _ => None,
+                };
+            }
+            match put.map_or(0, |put| put.lease) {
+                0 => leased.remove(&key),
+                lease => leased.insert(key, lease),
+            };
         }
 
         let mut salvage = StoreSalvage {
@@ -103,24 +152,24 @@ impl StoreSalvage {
                 auth: meta.auth.to_proto(),
             },
             omitted: BTreeSet::new(),
+            orphans: file.orphans.clone(),
+            has_reserved_keys,
             loss: StoreLoss::default(),
         };
-        if !gaps.is_empty() {
-            (salvage.contents.compacted, salvage.loss.history) = (meta.revision, true);
-            salvage.find_lost_keys(&mut file, &gaps)?;
-        }
-        let may_be_reserved = |(after, before): &(Option<Bytes>, Option<Bytes>)| {
-            has_reserved_keys
-                && after.as_ref().is_none_or(|key| key < reserved::END)
-                && before.as_ref().is_none_or(|key| key > reserved::PREFIX)
+        let unknown = match &recent {
+            Some(recent) => salvage.find_lost_keys(file, recent, &unindexed)?,
+            None => vec![(None, None)],
         };
-        let StoreLoss { keys, uncertain, .. } = &salvage.loss;
-        if keys.iter().any(|key| reserved::is_key(key)) || uncertain.iter().any(may_be_reserved) {
-            let why = "the damage affects ZooKeeper or Consul data, which cannot be kept in part";
-            return Err(io::Error::new(io::ErrorKind::InvalidData, why));
+        let loss = &mut salvage.loss;
+        loss.history |= has_gap || !file.orphans.is_empty() || rows != file.pages.row_count(Changes::TABLE);
+        if loss.history {
+            (salvage.contents.compacted, loss.uncertain) = (meta.revision, unknown);
         }
+        let is_all_uncertain = loss.uncertain == [(None, None)];
+        unindexed.retain(|_, may_be_deleted| !is_all_uncertain && (*may_be_deleted || loss.history));
+        loss.unconfirmed = unindexed.into_keys().collect();
         leased.retain(|key, _| !salvage.omitted.contains(key));
-        salvage.read_leases(&mut file, leased.into_values().collect())?;
+        salvage.read_leases(file, leased.into_values().collect())?;
         Ok(salvage)
     }
 
@@ -139,18 +188,23 @@ impl StoreSalvage {
     /// # Errors
     /// Errors of either disk, and if a change has become unreadable since the inspection.
     pub fn write(&self, from: Arc<dyn Disk>, to: &dyn Disk, options: &Options) -> io::Result<()> {
-        let (mut file, mut changes) = (DamagedFile::new(from.clone()), Cursor::new(Changes::TABLE));
-        let mut events = std::iter::from_fn(|| next_change(&mut file, &mut changes).transpose())
-            .filter_map(Result::transpose)
-            .filter(|event| !event.as_ref().is_ok_and(|it| self.omitted.contains(&it.kv.key)));
+        let mut file = Readable::open(&*from)?;
+        file.orphans = self.orphans.clone();
         let lost_before = if self.loss.history {
             self.contents.compacted
         } else {
             -1
         };
-        let mut events = events
-            .by_ref()
-            .map(|event| Ok(raise_horizon(event?, lost_before)));
+        let mut events = changes(&file, self.contents.revision)
+            .filter_map(Result::transpose)
+            .filter(|row| {
+                !row.as_ref()
+                    .is_ok_and(|(_, change)| self.omitted.contains(&change.key))
+            })
+            .map(|row| {
+                let ((main, sub), Change { key, put, .. }) = row?;
+                Ok(raise_horizon(event(main, sub, key, put, None), lost_before))
+            });
         Kv::create(to, options, &self.contents, &mut events)?;
         // A failing disk loses more with every read.
         if StoreSalvage::inspect(from)?.loss != self.loss {
@@ -159,63 +213,74 @@ impl StoreSalvage {
         Ok(())
     }
 
-    /// Looks in the index for the keys whose latest change is in one of the gaps.
-    fn find_lost_keys(&mut self, file: &mut DamagedFile, gaps: &[Gap]) -> io::Result<()> {
-        let Ok(recent) = file.read(recent)? else {
-            self.loss.uncertain.push((None, None));
-            return Ok(());
-        };
+    /// Looks in the index for the keys whose latest change cannot be read. Returns the ranges in which the index
+    /// cannot be read.
+    fn find_lost_keys(
+        &mut self,
+        file: &Readable,
+        recent: &Recent,
+        unindexed: &Unindexed,
+    ) -> io::Result<Vec<KeyRange>> {
         let mut check = |key: &[u8], row: &[u8]| {
-            let Summary { at, version, .. } = Summary::decode(row).map_err(invalid)?;
-            let next_gap = gaps.get(gaps.partition_point(|gap| gap.1 <= at));
-            if next_gap.is_some_and(|gap| gap.0 < at) {
-                self.omitted.insert(Bytes::copy_from_slice(key));
-                if version > 0 {
-                    self.loss.keys.push(Bytes::copy_from_slice(key));
-                }
+            let (key, latest) = file.decode::<Keys>(key, row)?;
+            let row = if_intact(file.get::<Changes>(&latest.at))?.flatten();
+            let change = row.map(|row| file.whole_change(latest.at, &row));
+            if if_intact(change.transpose())?.flatten().is_none() && !unindexed.contains_key(&key) {
+                self.loss
+                    .keys
+                    .extend((!latest.is_tombstone()).then(|| key.clone()));
+                self.loss.history |=
+                    !latest.is_tombstone() || is_retained(&key, latest.at, self.contents.compacted);
+                self.omitted.insert(key);
             }
             io::Result::Ok(())
         };
         for (key, row) in recent.range((Bound::Unbounded, Bound::Unbounded)) {
             check(key, row)?;
         }
-        let mut uncertain: Vec<(Option<Bytes>, Option<Bytes>)> = Vec::new();
-        let (mut index, mut last) = (Cursor::new(Keys::TABLE), None);
-        while let Some(found) = file.next(&mut index)? {
-            let open_gap = uncertain.last_mut().filter(|range| range.1.is_none());
-            match (found, open_gap) {
-                (Found::Gap, None) => uncertain.push((last.clone(), None)),
-                (Found::Gap, Some(_)) => {}
-                (Found::Row(key, row), open_gap) => {
-                    if recent.get(&key).is_none() {
-                        check(&key, &row)?;
-                    }
-                    last = Some(key.into());
+        let (mut unknown, mut last, mut rows) = (Vec::<KeyRange>::new(), None, 0);
+        for row in file.pages.rows(Keys::TABLE, &[]) {
+            let key = row.and_then(|(key, row)| {
+                if recent.get(&key).is_none() {
+                    check(&key, &row)?;
+                }
+                Ok(key)
+            });
+            match (
+                if_intact(key)?,
+                unknown.last_mut().filter(|range| range.1.is_none()),
+            ) {
+                (None, None) => unknown.push((last.clone(), None)),
+                (None, Some(_)) => {}
+                (Some(key), open_gap) => {
+                    (last, rows) = (Some(key), rows + 1);
                     if let Some(range) = open_gap {
                         range.1 = last.clone();
                     }
                 }
             }
         }
+        // Rows are missing where the index seems intact, so it cannot say which keys existed.
+        if rows < file.pages.row_count(Keys::TABLE) && (unknown.is_empty() || !unindexed.is_empty()) {
+            unknown = vec![(None, None)];
+        }
         self.loss.keys.sort();
-        self.loss.uncertain = uncertain;
-        Ok(())
+        Ok(unknown)
     }
 
     /// Reads the leases. `needed` are those that have keys.
-    fn read_leases(&mut self, file: &mut DamagedFile, mut needed: BTreeSet<i64>) -> io::Result<()> {
-        let mut leases = Cursor::new(Leases::TABLE);
-        while let Some(found) = file.next(&mut leases)? {
-            let Found::Row(id, row) = found else {
+    fn read_leases(&mut self, file: &Readable, mut needed: BTreeSet<i64>) -> io::Result<()> {
+        for row in file.pages.rows(Leases::TABLE, &[]) {
+            let Some((id, row)) = if_intact(row.and_then(|(id, row)| file.decode::<Leases>(&id, &row)))?
+            else {
                 self.loss.leases = true;
                 continue;
             };
-            let id = Leases::get_key(&id).map_err(invalid)?;
-            let row = Leases::get_value(&row).map_err(invalid)?;
             let (ttl, grant) = (row.ttl, row.grant);
             self.contents.leases.push(Lease { id, ttl, grant });
             needed.remove(&id);
         }
+        self.loss.leases |= (self.contents.leases.len() as u64) < file.pages.row_count(Leases::TABLE);
         let (ttl, grant) = (REPLACEMENT_TTL, Index::ZERO);
         let replacements = needed.iter().map(|&id| Lease { id, ttl, grant });
         self.contents.leases.extend(replacements);
@@ -224,35 +289,21 @@ impl StoreSalvage {
     }
 }
 
-/// The next change with its whole value. The inner `None` stands for unreadable ones.
-fn next_change(file: &mut DamagedFile, changes: &mut Cursor) -> io::Result<Option<Option<Event>>> {
-    let (place, row) = match file.next(changes)? {
-        None => return Ok(None),
-        Some(Found::Gap) => return Ok(Some(None)),
-        Some(Found::Row(place, row)) => (Changes::get_key(&place).map_err(invalid)?, row),
-    };
-    let (Change { key, mut put, .. }, count) = Change::decode(&row).map_err(invalid)?;
-    if let Some(version) = put.as_mut().filter(|_| count > 0) {
-        let beginning = file.read(|txn| {
-            let table = txn.open_table(Pieces::TABLE).map_err(engine)?;
-            let mut value = Vec::new();
-            for number in 0..count {
-                let mut key = Vec::new();
-                pieces::put_key(&place, number, &mut key);
-                let piece = table.get(key.as_slice()).map_err(engine)?;
-                let piece = piece.ok_or_else(|| invalid(DecodeError::Short("a long value")))?;
-                value.extend_from_slice(piece.value());
-            }
-            Ok(value)
-        })?;
-        let Ok(beginning) = beginning else {
-            return Ok(Some(None));
-        };
-        version.value = [&beginning[..], &version.value].concat().into();
-    }
-    Ok(Some(Some(event(place.0, place.1, key, put, None))))
+/// Whether no compaction can have removed this change. The horizons of reserved keys are in rows that may be lost.
+fn is_retained(key: &[u8], place: Place, compacted: i64) -> bool {
+    place.0 > compacted && !reserved::is_key(key)
 }
 
-fn invalid(error: DecodeError) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, error)
+/// The changes of a store at `revision` in order, with their whole values. `None` stands for unreadable ones.
+fn changes(file: &Readable, revision: i64) -> impl Iterator<Item = io::Result<Option<(Place, Change)>>> {
+    let decode = |(place, row): (Bytes, Bytes)| {
+        let place = file.decoded::<Changes, _>(Changes::get_key(&place))?;
+        Ok((place, file.whole_change(place, &row)?))
+    };
+    // The row of another table may happen to decode.
+    let is_plausible = move |(place, change): &(Place, Change)| {
+        (1..=revision).contains(&place.0) && change.put.as_ref().is_none_or(|put| put.modified == place.0)
+    };
+    file.changes()
+        .map(move |row| Ok(if_intact(row.and_then(decode))?.filter(is_plausible)))
 }

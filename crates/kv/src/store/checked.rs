@@ -356,6 +356,14 @@ pub(crate) fn is_damage(error: &io::Error) -> bool {
     error.get_ref().is_some_and(|inner| inner.is::<Damage>())
 }
 
+/// `None` for damage. Other errors stay errors.
+pub(crate) fn if_intact<T>(read: io::Result<T>) -> io::Result<Option<T>> {
+    match read {
+        Err(error) if is_damage(&error) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
 fn bytes_of(blocks: &Range<u64>) -> usize {
     ((blocks.end - blocks.start) * BLOCK) as usize
 }

@@ -206,7 +206,7 @@ impl File {
 }
 
 /// The state without the rows of the table `recent`.
-pub(crate) fn state_record(txn: &ReadTransaction) -> io::Result<Flushed> {
+fn state_record(txn: &ReadTransaction) -> io::Result<Flushed> {
     let table = txn.open_table(meta::TABLE).map_err(engine)?;
     let row = table.get(meta::KEY).map_err(engine)?;
     decode_state(row.as_ref().map(|row| row.value()))
@@ -220,7 +220,7 @@ pub(crate) fn decode_state(row: Option<&[u8]>) -> io::Result<Flushed> {
 }
 
 /// The rows in the table `recent`.
-pub(crate) fn recent(txn: &ReadTransaction) -> io::Result<Recent> {
+fn recent(txn: &ReadTransaction) -> io::Result<Recent> {
     let Some(table) = open_if_there(txn, Parts::TABLE)? else {
         return Ok(Recent::default());
     };

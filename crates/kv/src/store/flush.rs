@@ -71,8 +71,9 @@ pub(crate) struct Shared {
     outcome: Mutex<Option<Outcome>>,
     /// The state after a transaction that completed in memory only and waits for disk space.
     waiting: Mutex<Option<Flushed>>,
-    /// Held while a job writes to the file, and while a scrub reads it. It is taken before `replaced`.
-    writing: Mutex<()>,
+    /// Held while a job writes to the file, and while a scrub reads it. It is taken before `replaced`. It has the
+    /// state of the last durable commit, which is unknown after a job has failed.
+    writing: Mutex<Option<Flushed>>,
     /// A snapshot has replaced the store that the job works on, or the store was closed.
     replaced: Mutex<bool>,
     /// How many changes compactions have removed, or kept from being written.
@@ -93,9 +94,10 @@ pub(crate) enum Outcome {
 }
 
 impl Shared {
-    pub(crate) fn new(durable: Index, space_low: bool) -> Shared {
+    pub(crate) fn new(durable: &Flushed, space_low: bool) -> Shared {
         Shared {
-            durable: AtomicU64::new(durable.get()),
+            durable: AtomicU64::new(durable.meta.applied.index.get()),
+            writing: Mutex::new(Some(durable.clone())),
             space_low: AtomicBool::new(space_low),
             ..Shared::default()
         }
@@ -121,13 +123,18 @@ impl Shared {
         lock(&self.waiting).is_some()
     }
 
+    /// The state after that transaction.
+    pub(crate) fn waiting(&self) -> Option<Flushed> {
+        lock(&self.waiting).clone()
+    }
+
     /// Whether the store was replaced. Nobody can replace it while the guard is held.
     pub(crate) fn replaced(&self) -> MutexGuard<'_, bool> {
         lock(&self.replaced)
     }
 
     /// No job writes to the file while the guard is held.
-    pub(crate) fn writing(&self) -> MutexGuard<'_, ()> {
+    pub(crate) fn writing(&self) -> MutexGuard<'_, Option<Flushed>> {
         lock(&self.writing)
     }
 
@@ -166,11 +173,12 @@ pub(crate) struct Flush {
 impl Flush {
     /// Runs the job. A full disk is no error. Any other failure is final.
     pub(crate) fn run(self) -> io::Result<()> {
-        let _writing = self.shared.writing();
-        self.backend.damage().guard(|| self.try_run())
+        let mut on_disk = self.shared.writing();
+        let result = self.backend.damage().guard(|| self.try_run(&mut on_disk));
+        result.inspect_err(|_| *on_disk = None)
     }
 
-    fn try_run(&self) -> io::Result<()> {
+    fn try_run(&self, state_on_disk: &mut Option<Flushed>) -> io::Result<()> {
         let mut none = Rewrite::NoRoom;
         let mut guard = self.rewrite.as_deref().map(lock);
         let rewrite = guard.as_deref_mut().unwrap_or(&mut none);
@@ -202,6 +210,7 @@ impl Flush {
             self.shared.finish(Outcome::NoSpace);
             return Ok(());
         }
+        *state_on_disk = Some(flushed.clone());
         let durable = flushed.meta.applied.index;
         // The log can drop these entries already, before the rewrite goes on.
         self.shared.durable.store(durable.get(), Ordering::Release);

@@ -6,7 +6,7 @@
 //! | rows | their definition in [`row`], [`table`] in memory and its [`chunked_map`], a [`bulk_delete`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
 //! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
 //! | the file | [`file`], redb's [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
-//! | damage | the [`first_damage`] in a file, [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the rows that are still [`readable`] |
+//! | damage | the [`first_damage`] in a file, [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the [`pages`] and rows that are still [`readable`] |
 
 pub(crate) mod backend;
 
@@ -25,6 +25,7 @@ pub mod layout;
 mod lock;
 pub(crate) mod meta;
 mod old_views;
+pub(crate) mod pages;
 pub(crate) mod pieces;
 mod placeholder;
 pub(crate) mod readable;
@@ -58,7 +59,7 @@ use meta::{Flushed, Meta};
 use old_views::OldViews;
 use reserve::{MAX_PAGE_RATIO, Reserve};
 use rewrite::{AutoRewrite, Requests, Rewrite, SharedRewrite};
-use scrub::Scrubber;
+use scrub::{ScrubPosition, Scrubber};
 use snapshot::Stream;
 use table::Table;
 use view::{Layers, View};
@@ -167,7 +168,7 @@ impl Store {
         )?);
         let (file, flushed, full) = open_file(&disk, &options, &reserve)?;
         let view = Arc::new(View::new(&file, &flushed)?);
-        let shared = Arc::new(Shared::new(flushed.meta.applied.index, full));
+        let shared = Arc::new(Shared::new(&flushed, full));
         let was_damaged = damage_marker::exists(&disk)?;
         let mut store = Store {
             disk,
@@ -268,6 +269,14 @@ impl Store {
         }
     }
 
+    /// Scrubs the whole file. If it is damaged, nothing more is written to it, so that a salvage finds all that is left.
+    pub(crate) fn verify(&self) -> io::Result<()> {
+        let scrubbed = self.scrubber().step(&ScrubPosition::default(), |_| false);
+        scrubbed
+            .map(drop)
+            .inspect_err(|error| self.file.backend.refuse_writes(error.to_string()))
+    }
+
     /// The state on disk.
     pub(crate) fn flushed(&self) -> &Flushed {
         &self.flushed
@@ -277,6 +286,7 @@ impl Store {
     pub(crate) fn derived(&mut self, meta: &Meta) {
         self.flushed.meta.own = meta.own;
         Arc::make_mut(&mut self.flushed.meta.auth).set_reserved_keys(meta.auth.has_reserved_keys());
+        *self.shared.writing() = Some(self.flushed.clone());
     }
 
     /// The whole store as a stream, in its current state.

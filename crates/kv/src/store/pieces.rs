@@ -38,6 +38,12 @@ pub(crate) fn put_key(of: &Place, number: u32, out: &mut Vec<u8>) {
     out.extend_from_slice(&number.to_be_bytes());
 }
 
+/// Whether a row has the shape of a piece.
+pub(crate) fn is_row(key: &[u8], value: &[u8]) -> bool {
+    let page = value.len() + OVERHEAD;
+    key.len() == 16 && page >= PAGE && page.is_power_of_two()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

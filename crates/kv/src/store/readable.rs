@@ -1,158 +1,151 @@
-//! Reads the rows of a damaged file that can still be read, without changing it.
-//!
-//! A corrupt page hides one range of a table's keys. A search through the possible keys finds the end of that range,
-//! so only the rows in the page itself, or below it, are skipped.
+//! Decodes and looks up the rows of a file that may be damaged. Unlike a view, this neither goes through redb nor
+//! tells the store of what it finds.
 
+use std::collections::BTreeMap;
 use std::io;
-use std::ops::Bound;
-use std::sync::Arc;
 
+use bytes::Bytes;
 use quorate_base::Disk;
-use redb::{Database, ReadTransaction, ReadableDatabase};
+use redb::TableHandle;
 
-use crate::error::Damage;
-use crate::ranges::interval::prefix_end;
-use crate::store::checked::{ChecksummedFile, damage_error};
-use crate::store::file::{FILE, engine, open_if_there};
-use crate::store::first_damage::FirstDamage;
-use crate::store::row::Definition;
-use crate::store::scrub::open_read_only;
+use crate::codec::DecodeError;
+use crate::store::chain::Place;
+use crate::store::checked::if_intact;
+use crate::store::file::FILE;
+use crate::store::pages::{Checks, Pages, RowAddress};
+use crate::store::pieces::{self, Pieces};
+use crate::store::recent::{Parts, Recent};
+use crate::store::row::{Change, Changes, Definition, Keys, Latest, OnDisk, Row};
 
-/// The end of a corrupt page is searched for among keys up to this length.
-const MAX_SEARCHED_KEY: usize = 256;
-/// About this many bytes of rows are read at a time.
-const BATCH_BYTES: usize = 1 << 20;
+/// Rows that their table has lost, by their encoded keys.
+pub(crate) type Orphans = BTreeMap<Vec<u8>, RowAddress>;
 
-/// A store's file that may have corrupt pages.
-pub(crate) struct DamagedFile {
-    disk: Arc<dyn Disk>,
-    /// redb refuses all work after a failed read, so it is opened again after each.
-    open: Option<(Database, FirstDamage)>,
+/// See the module.
+pub(crate) struct Readable {
+    pub(crate) pages: Pages,
+    /// Of `changes` and `pieces`, whose keys differ in length. Reads of these tables include them.
+    pub(crate) orphans: Orphans,
 }
 
-/// What comes next in a table.
-pub(crate) enum Found {
-    /// An encoded key and its value.
-    Row(Vec<u8>, Vec<u8>),
-    /// An unknown number of unreadable rows.
-    Gap,
-}
-
-/// A position in a table.
-pub(crate) struct Cursor {
-    table: Definition,
-    /// The first key that was not read. `None` at the end.
-    next: Option<Vec<u8>>,
-    batch: std::vec::IntoIter<Found>,
-}
-
-impl Cursor {
-    pub(crate) fn new(table: Definition) -> Cursor {
-        Cursor {
-            table,
-            next: Some(Vec::new()),
-            batch: Vec::new().into_iter(),
-        }
-    }
-}
-
-impl DamagedFile {
-    pub(crate) fn new(disk: Arc<dyn Disk>) -> DamagedFile {
-        DamagedFile { disk, open: None }
-    }
-
-    /// Runs `read`. The inner error is the damage that it hit. The outer one means that nothing can be read.
-    pub(crate) fn read<T>(
-        &mut self,
-        read: impl FnOnce(&ReadTransaction) -> io::Result<T>,
-    ) -> io::Result<Result<T, Damage>> {
-        let (db, damage) = match self.open.take() {
-            Some(open) => open,
-            None => {
-                let file = ChecksummedFile::open(FILE, self.disk.open(FILE, false)?)?;
-                let damage = file.damage().clone();
-                let explain = |error| damage.get().map_or(error, damage_error);
-                (open_read_only(file, Arc::default()).map_err(explain)?, damage)
-            }
-        };
-        let result = db.begin_read().map_err(engine).and_then(|txn| read(&txn));
-        if let Some(damage) = damage.get() {
-            return Ok(Err(damage.clone()));
-        }
-        self.open = Some((db, damage));
-        result.map(Ok)
-    }
-
-    /// Advances the cursor. `None` at the end of its table.
-    pub(crate) fn next(&mut self, cursor: &mut Cursor) -> io::Result<Option<Found>> {
-        if let Some(found) = cursor.batch.next() {
-            return Ok(Some(found));
-        }
-        let Some(mut next) = cursor.next.take() else {
-            return Ok(None);
-        };
-        let (mut batch, mut bytes) = (Vec::new(), 0);
-        let read = self.scan(cursor.table, &next.clone(), |key, value| {
-            bytes += key.len() + value.len();
-            batch.push(Found::Row(key.to_vec(), value.to_vec()));
-            next = [key, &[0]].concat();
-            bytes < BATCH_BYTES
-        })?;
-        cursor.next = match read {
-            Ok(()) => (bytes >= BATCH_BYTES).then_some(next),
-            Err(damage) => {
-                batch.push(Found::Gap);
-                self.end_of(&damage, cursor.table, &next)?
-            }
-        };
-        cursor.batch = batch.into_iter();
-        Ok(cursor.batch.next())
-    }
-
-    /// Visits the rows from the key `from` on, as long as `visit` returns true.
-    fn scan(
-        &mut self,
-        table: Definition,
-        from: &[u8],
-        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
-    ) -> io::Result<Result<(), Damage>> {
-        self.read(|txn| {
-            let Some(rows) = open_if_there(txn, table)? else {
-                return Ok(());
-            };
-            let rows = rows.range::<&[u8]>((Bound::Included(from), Bound::Unbounded));
-            for row in rows.map_err(engine)? {
-                let (key, value) = row.map_err(engine)?;
-                if !visit(key.value(), value.value()) {
-                    break;
-                }
-            }
-            Ok(())
+impl Readable {
+    pub(crate) fn open(disk: &dyn Disk) -> io::Result<Readable> {
+        let pages = Pages::open(disk.open(FILE, false)?, Checks::Structure)?;
+        Ok(Readable {
+            pages,
+            orphans: Orphans::new(),
         })
     }
 
-    /// The first key from which a scan no longer hits `damage`, as one from `from` does. `None` if there is none.
-    fn end_of(&mut self, damage: &Damage, table: Definition, from: &[u8]) -> io::Result<Option<Vec<u8>>> {
-        let mut is_past = |key: &[u8]| -> io::Result<bool> {
-            Ok(key > from && self.scan(table, key, |_, _| false)?.err().as_ref() != Some(damage))
-        };
-        if !is_past(&[u8::MAX; MAX_SEARCHED_KEY])? {
-            return Ok(None);
+    /// Turns a row of `T` that does not decode into damage.
+    pub(crate) fn decoded<T: OnDisk, V>(&self, decoded: Result<V, DecodeError>) -> io::Result<V> {
+        let table = T::TABLE;
+        decoded.map_err(|error| {
+            self.pages.inconsistent(format_args!(
+                "cannot decode a row of table {}: {error}",
+                table.name()
+            ))
+        })
+    }
+
+    pub(crate) fn decode<R: Row>(&self, key: &[u8], value: &[u8]) -> io::Result<(R::Key, R::Value)> {
+        self.decoded::<R, _>(R::get_key(key).and_then(|key| Ok((key, R::get_value(value)?))))
+    }
+
+    /// The encoded value of a row.
+    pub(crate) fn get<R: Row>(&self, key: &R::Key) -> io::Result<Option<Bytes>> {
+        let mut bytes = Vec::new();
+        R::put_key(key, &mut bytes);
+        self.get_raw(R::TABLE, &bytes)
+    }
+
+    fn get_raw(&self, table: Definition, key: &[u8]) -> io::Result<Option<Bytes>> {
+        match self.orphans.get(key) {
+            Some(address) => self.pages.value_at(address).map(Some),
+            None => self.pages.get(table, key),
         }
-        // The greatest key of its length that is not past the damage.
-        let mut key = Vec::new();
-        for at in 0..MAX_SEARCHED_KEY {
-            key.push(0);
-            if is_past(&key)? {
-                return Ok(Some(key));
-            }
-            for bit in (0..u8::BITS).rev() {
-                key[at] ^= 1 << bit;
-                if is_past(&key)? {
-                    key[at] ^= 1 << bit;
+    }
+
+    /// The encoded rows of `changes` in order. An error stands for unreadable ones.
+    pub(crate) fn changes(&self) -> impl Iterator<Item = io::Result<(Bytes, Bytes)>> {
+        let mut rows = self.pages.rows(Changes::TABLE, &[]).peekable();
+        let mut orphans = self
+            .orphans
+            .iter()
+            .filter(|(key, _)| Changes::get_key(key).is_ok())
+            .peekable();
+        std::iter::from_fn(move || {
+            let comes_first =
+                |key: &[u8], row: &io::Result<(Bytes, _)>| row.as_ref().is_ok_and(|row| *key < row.0);
+            match orphans.next_if(|(key, _)| rows.peek().is_none_or(|row| comes_first(key, row))) {
+                Some((key, address)) => {
+                    Some(self.pages.value_at(address).map(|row| (key.clone().into(), row)))
                 }
+                None => rows.next(),
             }
+        })
+    }
+
+    /// Searches the whole file for lost pieces, and for the lost changes that the index names. Earlier changes are of
+    /// no use without the rest of the history. If the index is not complete, it also takes the changes of unknown keys.
+    pub(crate) fn find_orphans(&self, index_is_complete: bool) -> io::Result<Orphans> {
+        let (recent, mut orphans) = (if_intact(self.recent())?.unwrap_or_default(), Orphans::new());
+        self.pages.scan_leaves(|key, row, address| {
+            let table = if pieces::is_row(&key, &row) {
+                Pieces::TABLE
+            } else if let (Ok(place), Ok(change)) = (Changes::get_key(&key), Changes::get_value(&row))
+                && if_intact(self.latest(&recent, &change.key))?
+                    .flatten()
+                    .map_or(!index_is_complete, |latest| {
+                        latest.at < place || latest.names(place, &change)
+                    })
+            {
+                Changes::TABLE
+            } else {
+                return Ok(());
+            };
+            if if_intact(self.pages.get(table, &key))?.flatten().is_none() {
+                orphans.insert(key.to_vec(), address);
+            }
+            Ok(())
+        })?;
+        Ok(orphans)
+    }
+
+    /// What the index says of a key.
+    pub(crate) fn latest(&self, recent: &Recent, key: &[u8]) -> io::Result<Option<Latest>> {
+        let row = match recent.get(key) {
+            Some(row) => Some(Keys::get_value(row)),
+            None => self.pages.get(Keys::TABLE, key)?.map(|row| Keys::get_value(&row)),
+        };
+        self.decoded::<Keys, _>(row.transpose())
+    }
+
+    /// Decodes a row of `changes`, and completes its value.
+    pub(crate) fn whole_change(&self, place: Place, row: &[u8]) -> io::Result<Change> {
+        let (mut change, count) = self.decoded::<Changes, _>(Change::decode(row))?;
+        if let Some(version) = change.put.as_mut().filter(|_| count > 0) {
+            let mut parts = Vec::new();
+            for number in 0..count {
+                let mut key = Vec::new();
+                pieces::put_key(&place, number, &mut key);
+                let piece = self.get_raw(Pieces::TABLE, &key)?;
+                parts.push(self.decoded::<Changes, _>(piece.ok_or(DecodeError::Short("a long value")))?);
+            }
+            parts.push(version.value.clone());
+            version.value = parts.concat().into();
         }
-        Ok(Some(prefix_end(&key).to_vec()))
+        Ok(change)
+    }
+
+    /// The rows in the table `recent`.
+    pub(crate) fn recent(&self) -> io::Result<Recent> {
+        let parts: Vec<_> = self.pages.rows(Parts::TABLE, &[]).collect::<io::Result<_>>()?;
+        let Some((_, last)) = parts.last() else {
+            return Ok(Recent::default());
+        };
+        let parts = parts
+            .iter()
+            .map(|(number, part)| Ok((number.to_vec(), part.to_vec())));
+        Recent::load(last, parts).map_err(|error| self.pages.inconsistent(error))
     }
 }

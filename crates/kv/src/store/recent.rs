@@ -435,6 +435,11 @@ fn read_part(part: &[u8]) -> io::Result<(Sweep, Sweep, Rows<'_>)> {
     Ok((before, after, Rows(rest)))
 }
 
+/// The rows of a part. `None` if it is malformed.
+pub(crate) fn rows_of(part: &[u8]) -> Option<Rows<'_>> {
+    read_part(part).ok().map(|(_, _, rows)| rows)
+}
+
 fn damaged() -> io::Error {
     io::Error::new(
         io::ErrorKind::InvalidData,

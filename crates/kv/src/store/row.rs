@@ -173,6 +173,15 @@ impl Latest {
         }
     }
 
+    /// Whether this row describes the change at `place`.
+    pub(crate) fn names(&self, place: Place, change: &Change) -> bool {
+        let numbers = change
+            .put
+            .as_ref()
+            .map_or((0, 0, 0), |put| (put.create, put.version, put.lease));
+        self.at == place && (self.create, self.version, self.lease) == numbers
+    }
+
     /// Links a new change at `place` to the latest one, if there is one. Returns the new end of the chain,
     /// and the links.
     pub(crate) fn follow(latest: Option<Latest>, place: Place) -> (Chain, Links) {
@@ -459,7 +468,9 @@ impl Row for Leases {
     }
 
     fn get_key(bytes: &[u8]) -> Result<i64, DecodeError> {
-        Ok(get_ordered(bytes)?.0)
+        let (id, rest) = get_ordered(bytes)?;
+        Reader(rest).end()?;
+        Ok(id)
     }
 
     /// A grant that was not named has no second number. Stores, snapshots and hashes of all releases agree on

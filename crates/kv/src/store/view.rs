@@ -142,7 +142,12 @@ impl View {
 
     fn range_raw<R: Row>(&self, bounds: Bounds<&[u8]>) -> Result<RawRange<'_>, ReadError> {
         let rows = self.call(|| self.table::<R>().range::<&[u8]>(bounds))?;
-        Ok(RawRange { rows, view: self })
+        let after = bounds.0.map(<[u8]>::to_vec);
+        Ok(RawRange {
+            rows,
+            after,
+            view: self,
+        })
     }
 
     /// See [`Recent::memory`].
@@ -252,7 +257,25 @@ fn check_bounds(raw: &Raw) {
 /// The encoded rows in a range of a table.
 struct RawRange<'a> {
     rows: redb::Range<'static, &'static [u8], &'static [u8]>,
+    /// The lower bound of the next key.
+    after: Bound<Vec<u8>>,
     view: &'a View,
+}
+
+impl RawRange<'_> {
+    /// A misplaced page has keys out of order. A snapshot or list that resumes at such a key would never end.
+    #[inline]
+    fn advance(&mut self, key: &[u8]) -> Result<(), ReadError> {
+        let mut last = match std::mem::replace(&mut self.after, Bound::Unbounded) {
+            Bound::Unbounded => Vec::new(),
+            Bound::Included(first) if *first <= *key => first,
+            Bound::Excluded(last) if *last < *key => last,
+            _ => return Err(self.view.inconsistent("the rows of a table are out of order")),
+        };
+        key.clone_into(&mut last);
+        self.after = Bound::Excluded(last);
+        Ok(())
+    }
 }
 
 impl Iterator for RawRange<'_> {
@@ -264,7 +287,8 @@ impl Iterator for RawRange<'_> {
             let row = self.rows.next().transpose()?;
             Ok(row.inspect(|(key, value)| [key, value].into_iter().for_each(check_bounds)))
         };
-        self.view.call(next).transpose()
+        let row = self.view.call(next).transpose()?;
+        Some(row.and_then(|row| self.advance(row.0.value()).map(|()| row)))
     }
 }
 

@@ -9,7 +9,7 @@ use quorate_testkit::disk::Fault;
 use super::*;
 
 /// Scrubs in steps of about three blocks, through the saved form of the position. Returns the bytes read.
-fn scrub(kv: &Kv) -> io::Result<u64> {
+pub(super) fn scrub(kv: &Kv) -> io::Result<u64> {
     let (mut next, mut total) = (Some(ScrubPosition::default()), 0);
     while let Some(position) = next {
         let position = ScrubPosition::from_bytes(&position.to_bytes());
@@ -20,7 +20,7 @@ fn scrub(kv: &Kv) -> io::Result<u64> {
     Ok(total)
 }
 
-fn is_reported(error: &io::Error) -> bool {
+pub(super) fn is_reported(error: &io::Error) -> bool {
     quorate_base::Damage::of(error).is_some()
 }
 
@@ -161,7 +161,7 @@ impl Disk for WithPeers {
 }
 
 /// The store, and why it has requested a repair.
-fn open_with_peers(disk: &MemDisk) -> io::Result<(Kv, Option<String>)> {
+pub(super) fn open_with_peers(disk: &MemDisk) -> io::Result<(Kv, Option<String>)> {
     let disk = Arc::new(WithPeers(disk.clone(), Mutex::default()));
     let options = Options {
         cache_bytes: 0,
@@ -173,7 +173,7 @@ fn open_with_peers(disk: &MemDisk) -> io::Result<(Kv, Option<String>)> {
 }
 
 /// A snapshot of a healthy store after 450 commands, and its digest.
-fn source() -> (LogId, Vec<u8>, u64) {
+pub(super) fn source() -> (LogId, Vec<u8>, u64) {
     let kv = open(&store(450)).unwrap();
     let digest = kv.digest().unwrap()().unwrap();
     (kv.applied(), crate::support::snapshot(&kv), digest)

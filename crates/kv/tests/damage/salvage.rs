@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::*;
 
-fn keys(kv: &Kv) -> BTreeMap<Bytes, KeyValue> {
+pub(super) fn keys(kv: &Kv) -> BTreeMap<Bytes, KeyValue> {
     let all = RangeRequest {
         key: "\0".into(),
         range_end: "\0".into(),
@@ -23,7 +23,7 @@ fn zeroed(whole: &[u8], blocks: &[usize]) -> MemDisk {
 }
 
 /// Salvages the store, and checks the result against the keys that it had.
-fn salvaged(damaged: &MemDisk, right: &BTreeMap<Bytes, KeyValue>) -> Option<(StoreLoss, Kv)> {
+pub(super) fn salvaged(damaged: &MemDisk, right: &BTreeMap<Bytes, KeyValue>) -> Option<(StoreLoss, Kv)> {
     let (before, new) = (bytes(damaged), MemDisk::default());
     let from: Arc<dyn Disk> = Arc::new(damaged.clone());
     let salvage = StoreSalvage::inspect(from.clone()).ok()?;
@@ -33,10 +33,11 @@ fn salvaged(damaged: &MemDisk, right: &BTreeMap<Bytes, KeyValue>) -> Option<(Sto
     assert_eq!(kv.applied(), salvage.applied());
 
     let is_certain = |key: &Bytes| {
-        !loss.uncertain.iter().any(|(after, before)| {
-            after.as_ref().is_none_or(|after| after < key)
-                && before.as_ref().is_none_or(|before| key < before)
-        })
+        !loss.unconfirmed.contains(key)
+            && !loss.uncertain.iter().any(|(after, before)| {
+                after.as_ref().is_none_or(|after| after < key)
+                    && before.as_ref().is_none_or(|before| key < before)
+            })
     };
     let (mut expected, mut found) = (right.clone(), keys(&kv));
     for key in &loss.keys {
@@ -76,7 +77,10 @@ fn a_corrupt_block_costs_only_the_keys_that_the_salvage_names() {
             refused += 1;
             continue;
         };
-        assert_eq!(loss.uncertain, [], "block {block}");
+        assert!(
+            loss.uncertain.is_empty() && loss.unconfirmed.is_empty(),
+            "block {block}"
+        );
         if loss == StoreLoss::default() {
             assert_eq!(kv.hash(), original.hash(), "block {block}");
         }
@@ -94,8 +98,8 @@ fn a_corrupt_block_costs_only_the_keys_that_the_salvage_names() {
     assert!(count(|loss| !loss.keys.is_empty()) >= 10);
     assert_eq!(
         count(|loss| loss.keys.len() > 40),
-        1,
-        "only the root hides many rows"
+        0,
+        "the leaves below a corrupt root are found"
     );
     assert!(count(|loss| loss.keys == ["long"]) >= 1);
     assert!(count(|loss| loss.leases && !loss.replaced_leases.is_empty()) >= 1);

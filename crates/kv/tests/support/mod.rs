@@ -42,6 +42,12 @@ pub fn jobs(kv: &mut Kv, urgent: bool) {
     }
 }
 
+/// Scrubs a store that has no damage, whatever its history.
+pub fn assert_intact(kv: &Kv) {
+    let step = kv.scrubber().step(&ScrubPosition::default(), |_| false);
+    assert_eq!(step.unwrap().expect("the store is open").next, None);
+}
+
 /// A whole snapshot.
 pub fn snapshot(kv: &Kv) -> Vec<u8> {
     read(kv.snapshot().unwrap())

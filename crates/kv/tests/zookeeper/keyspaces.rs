@@ -117,7 +117,10 @@ fn check_steps(steps: &[(u8, usize, i64)]) {
             );
         }
         match kind {
-            10 | 11 => kv.job(true).into_iter().for_each(|job| job().unwrap()),
+            10 | 11 => {
+                kv.job(true).into_iter().for_each(|job| job().unwrap());
+                crate::support::assert_intact(&kv);
+            }
             12 => {
                 while kv.durable() < kv.applied().index {
                     kv.job(true).unwrap()().unwrap();

@@ -1,9 +1,10 @@
 //! A scrub that is interrupted anywhere visits the same rows as one that is not.
 
-use redb::TableHandle;
-use redb::backends::InMemoryBackend;
+use quorate_testkit::disk::MemDisk;
+use redb::ReadableDatabase;
 
 use super::*;
+use crate::store::file::{File, NEW_FILE, begin};
 use crate::{Kv, Options};
 
 /// Every table has the same keys, so a position in one table lies in the middle of each other table too. The long
@@ -23,15 +24,17 @@ enum Gap {
 }
 
 /// A database, and all its rows in order.
-fn database(gap: Gap) -> (Database, Vec<ScrubPosition>) {
-    let db = Builder::new()
-        .create_with_backend(InMemoryBackend::new())
-        .unwrap();
-    let (txn, mut rows) = (db.begin_write().unwrap(), Vec::new());
+fn database(gap: Gap) -> (Pages, Vec<ScrubPosition>) {
+    let disk = MemDisk::default();
+    let file = File::begin(&disk, &Options::default(), None).unwrap();
+    let (txn, mut rows) = (begin(&file.db).unwrap(), Vec::new());
     txn.open_table(meta::TABLE).unwrap();
     for (table, definition) in (0..).zip(TABLES) {
         let keys = match gap {
-            Gap::Missing(missing) if missing == table => continue,
+            Gap::Missing(missing) if missing == table => {
+                txn.delete_table(definition).unwrap();
+                continue;
+            }
             Gap::Empty(empty) if empty == table => Vec::new(),
             _ => keys(),
         };
@@ -42,17 +45,21 @@ fn database(gap: Gap) -> (Database, Vec<ScrubPosition>) {
         }
     }
     txn.commit().unwrap();
-    (db, rows)
+    drop(file);
+    (
+        Pages::open(disk.open(NEW_FILE, false).unwrap(), Checks::All).unwrap(),
+        rows,
+    )
 }
 
 /// Where a step of `count` rows ends.
-fn step(db: &Database, from: &ScrubPosition, count: usize) -> Option<ScrubPosition> {
+fn step(db: &Pages, from: &ScrubPosition, count: usize) -> Option<ScrubPosition> {
     let mut visited = 0;
     let mut is_enough = || {
         visited += 1;
         visited >= count
     };
-    walk(db, from, &mut is_enough).unwrap()
+    walk(db, from, |_, _, _| Ok(()), &mut is_enough).unwrap()
 }
 
 fn order(position: &ScrubPosition) -> (u8, &[u8]) {
@@ -105,11 +112,10 @@ fn a_saved_position_skips_no_row_and_stays_in_its_table() {
 
 #[test]
 fn a_store_has_no_table_that_a_scrub_leaves_out() {
-    let disk = quorate_testkit::disk::MemDisk::default();
+    let disk = MemDisk::default();
     drop(Kv::open(disk.shared(), Options::default()).unwrap());
-    let file = ChecksummedFile::open(FILE, disk.open(FILE, false).unwrap()).unwrap();
-    let db = open_read_only(file, Arc::default()).unwrap();
-    let txn = db.begin_read().unwrap();
+    let file = File::open(&disk, &Options::default()).unwrap();
+    let txn = file.db.begin_read().unwrap();
     let tables = txn.list_tables().unwrap();
     let mut found: Vec<String> = tables.map(|table| table.name().to_owned()).collect();
     let mut scrubbed: Vec<&str> = TABLES

@@ -1,0 +1,336 @@
+//! Reads the last commit of a store's file without redb, for scrubs and salvages. All knowledge of redb's file format
+//! (version 3, in its `docs/design.md`) is in this module.
+//!
+//! redb trusts its pages: it panics on a malformed one, and takes the rows of a misplaced one as they are. This
+//! verifies each page that it reads, reports a bad one as damage, and can continue after it. The file must not change
+//! meanwhile.
+
+mod free_space;
+mod node;
+mod orphans;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use quorate_base::DiskFile;
+use redb::TableHandle;
+
+use crate::store::checked::{ChecksummedFile, damage_error};
+use crate::store::file::FILE;
+use crate::store::layout::{BLOCK, place};
+use crate::store::row::Definition;
+use free_space::FreeSpace;
+use node::{Link, Node, Widths, number};
+pub(crate) use orphans::RowAddress;
+
+const FORMAT_VERSION: u8 = 3;
+const HEADER_BYTES: usize = 320;
+/// Look-ups keep about this many bytes of pages.
+const CACHE_BYTES: usize = 4 << 20;
+
+/// How much a reader verifies besides the checksums of blocks.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Checks {
+    /// Each page is well-formed, and its keys lie within the range that its parent gives it.
+    Structure,
+    /// It also has the checksum that its parent expects, and does not count as free. redb's own tables are read too.
+    All,
+}
+
+/// See the module.
+pub(crate) struct Pages {
+    file: ChecksummedFile,
+    checks: Checks,
+    /// The length of the file, of a region's header, and of a whole region.
+    blocks: u64,
+    region_header: u64,
+    region_blocks: u64,
+    tables: Tables,
+    /// The root of redb's own tables, and the ID of the commit.
+    system: (Option<Link>, u64),
+    /// Empty without [`Checks::All`].
+    free: FreeSpace,
+    bytes_read: Cell<u64>,
+    /// Pages by their numbers, and their total size.
+    cache: RefCell<(BTreeMap<u64, Node>, usize)>,
+}
+
+/// Tables by their names.
+type Tables = BTreeMap<Bytes, Tree>;
+
+/// A B-tree. The default is an empty one.
+#[derive(Clone, Copy, Default)]
+struct Tree {
+    root: Option<Link>,
+    rows: u64,
+    widths: Widths,
+}
+
+impl Tree {
+    /// Decodes a row of the tree of tables.
+    fn of_table(definition: &[u8]) -> Option<Tree> {
+        let width = |at| Some((*definition.get(at)? != 0).then_some(number(definition, at + 1, 4)? as usize));
+        Some(Tree {
+            root: (*definition.get(9)? != 0).then_some(Link::of_root(definition, 10)?),
+            rows: number(definition, 1, 8)?,
+            widths: [width(42)?, width(47)?],
+        })
+    }
+
+    fn whole(&self) -> Option<Subtree> {
+        self.root.map(|link| Subtree {
+            link,
+            after: None,
+            through: None,
+        })
+    }
+}
+
+/// A page, and the range of the keys in and below it.
+struct Subtree {
+    link: Link,
+    after: Option<Bytes>,
+    through: Option<Bytes>,
+}
+
+impl Subtree {
+    fn child(&self, branch: &Node, index: usize) -> Subtree {
+        Subtree {
+            link: branch.child(index),
+            after: if index > 0 {
+                Some(branch.key(index - 1))
+            } else {
+                self.after.clone()
+            },
+            through: if index < branch.len() {
+                Some(branch.key(index))
+            } else {
+                self.through.clone()
+            },
+        }
+    }
+
+    /// Whether the keys of a sorted page are within the range. No page passes this below itself, or in two places of
+    /// one tree, so every walk ends.
+    fn admits(&self, node: &Node) -> bool {
+        let (first, last) = (node.key(0), node.key(node.len() - 1));
+        self.after.as_ref().is_none_or(|after| *after < first)
+            && self
+                .through
+                .as_ref()
+                .is_none_or(|end| last < *end || node.is_leaf() && last == *end)
+    }
+}
+
+impl Pages {
+    /// Reads the headers and the list of tables.
+    pub(crate) fn open(file: Arc<dyn DiskFile>, checks: Checks) -> io::Result<Pages> {
+        let file = ChecksummedFile::open(FILE, file)?;
+        let mut header = [0; HEADER_BYTES];
+        file.read_at(0, &mut header)?;
+        let field = |at, len| number(&header, at, len).expect("it is within the header");
+        // Commits have two phases, so the primary slot is the last complete one.
+        let slot = 64 + 128 * usize::from(header[9] & 1);
+        if header[slot] != FORMAT_VERSION || field(12, 4) != BLOCK {
+            let text = format!("the file `{FILE}` has an unknown format of the storage engine");
+            return Err(io::Error::new(io::ErrorKind::Unsupported, text));
+        }
+        let root = |flag, at| Link::of_root(&header, slot + at).filter(|_| header[slot + flag] != 0u8);
+        let mut pages = Pages {
+            blocks: file.len()? / BLOCK,
+            file,
+            checks,
+            region_header: field(16, 4),
+            region_blocks: field(16, 4) + field(20, 4),
+            tables: Tables::new(),
+            system: (root(2, 40), field(slot + 104, 8)),
+            free: FreeSpace::default(),
+            bytes_read: Cell::new(0),
+            cache: RefCell::default(),
+        };
+        if checks == Checks::All {
+            pages.free = FreeSpace::read(&pages)?;
+        }
+        pages.tables = pages.read_tables(root(1, 8))?;
+        pages.bytes_read.set(0);
+        Ok(pages)
+    }
+
+    fn read_tables(&self, root: Option<Link>) -> io::Result<Tables> {
+        let table = |(name, definition): (Bytes, Bytes)| match Tree::of_table(&definition) {
+            Some(tree) => Ok((name, tree)),
+            None => Err(self.inconsistent("the list of tables is malformed")),
+        };
+        self.walk(
+            Tree {
+                root,
+                ..Tree::default()
+            },
+            &[],
+        )
+        .map(|row| table(row?))
+        .collect()
+    }
+
+    /// Stores of earlier releases lack some tables.
+    fn tree(&self, table: Definition) -> Tree {
+        let tree = self
+            .tables
+            .get(table.name().as_bytes())
+            .copied()
+            .unwrap_or_default();
+        // Only redb's own tables have fixed widths.
+        Tree {
+            widths: [None; 2],
+            ..tree
+        }
+    }
+
+    /// Whether the file has this table.
+    pub(crate) fn has(&self, table: Definition) -> bool {
+        self.tables.contains_key(table.name().as_bytes())
+    }
+
+    /// The number of rows that the table should have.
+    pub(crate) fn row_count(&self, table: Definition) -> u64 {
+        self.tree(table).rows
+    }
+
+    /// The bytes of the tables' pages that were read.
+    pub(crate) fn bytes_read(&self) -> u64 {
+        self.bytes_read.get()
+    }
+
+    /// The error for damage that is in no particular page.
+    pub(crate) fn inconsistent(&self, why: impl ToString) -> io::Error {
+        damage_error(self.file.damage().record(why))
+    }
+
+    /// The encoded rows of a table in order, from this key on.
+    pub(crate) fn rows<'a>(&'a self, table: Definition, from: &'a [u8]) -> Rows<'a> {
+        self.walk(self.tree(table), from)
+    }
+
+    fn walk<'a>(&'a self, tree: Tree, from: &'a [u8]) -> Rows<'a> {
+        Rows {
+            pages: self,
+            widths: tree.widths,
+            from,
+            next: tree.whole(),
+            path: Vec::new(),
+        }
+    }
+
+    /// The encoded value of a row.
+    pub(crate) fn get(&self, table: Definition, key: &[u8]) -> io::Result<Option<Bytes>> {
+        let Some(mut subtree) = self.tree(table).whole() else {
+            return Ok(None);
+        };
+        let (cache, cached_bytes) = &mut *self.cache.borrow_mut();
+        if *cached_bytes > CACHE_BYTES {
+            // The branches above the leaves are needed again at once.
+            cache.retain(|_, node| !node.is_leaf());
+            *cached_bytes = cache.values().map(Node::size).sum();
+            if *cached_bytes > CACHE_BYTES / 2 {
+                (*cache, *cached_bytes) = Default::default();
+            }
+        }
+        loop {
+            let page = subtree.link.page;
+            if !cache.get(&page).is_some_and(|node| subtree.admits(node)) {
+                let node = self.read(&subtree, [None; 2])?;
+                *cached_bytes += node.size();
+                cache.insert(page, node);
+            }
+            let node = &cache[&page];
+            let index = node.search(key);
+            if node.is_leaf() {
+                return Ok((index < node.len() && node.key(index) == key).then(|| node.value(index)));
+            }
+            subtree = subtree.child(node, index);
+        }
+    }
+
+    /// The blocks of a page, which may lie outside the file.
+    fn blocks_of(&self, page: u64) -> Range<u64> {
+        let order = page >> 59;
+        let first = self.region_start(page >> 20 & 0xf_ffff) + ((page & 0xf_ffff >> order) << order);
+        first..first + (1 << order)
+    }
+
+    /// The first block of a region's pages.
+    fn region_start(&self, region: u64) -> u64 {
+        1 + region * self.region_blocks + self.region_header
+    }
+
+    fn read_blocks(&self, blocks: &Range<u64>) -> io::Result<Bytes> {
+        let mut bytes = vec![0; ((blocks.end - blocks.start) * BLOCK) as usize];
+        self.bytes_read.update(|read| read + bytes.len() as u64);
+        self.file.read_at(blocks.start * BLOCK, &mut bytes)?;
+        Ok(bytes.into())
+    }
+
+    fn read(&self, subtree: &Subtree, widths: Widths) -> io::Result<Node> {
+        let blocks = self.blocks_of(subtree.link.page);
+        if blocks.end > self.blocks {
+            return Err(self.inconsistent("a page lies beyond the end of the file"));
+        }
+        let bytes = self.read_blocks(&blocks)?;
+        // Keys of a fixed width are numbers that do not sort like their bytes.
+        let is_ordered = widths[0].is_none();
+        let why = match Node::parse(bytes, widths) {
+            None => "malformed page",
+            Some(node) if is_ordered && !(node.is_sorted() && subtree.admits(&node)) => {
+                "the page's keys do not belong there"
+            }
+            Some(node) if self.checks == Checks::All && node.checksum() != subtree.link.checksum => {
+                "the page is not the one that its parent expects"
+            }
+            Some(_) if self.free.overlaps(blocks.clone()) => "the page is in use, but counts as free",
+            Some(node) => return Ok(node),
+        };
+        let bytes = place(blocks.start)..place(blocks.end - 1) + BLOCK;
+        Err(damage_error(self.file.damage().record_at(bytes, why)))
+    }
+}
+
+/// The keys and values of a tree. An error stands for the rows in and below one page, and the walk continues after them.
+pub(crate) struct Rows<'a> {
+    pages: &'a Pages,
+    widths: Widths,
+    from: &'a [u8],
+    /// The page to enter.
+    next: Option<Subtree>,
+    /// The pages from the root down, each with the rows or children that are left.
+    path: Vec<(Subtree, Node, Range<usize>)>,
+}
+
+impl Iterator for Rows<'_> {
+    type Item = io::Result<(Bytes, Bytes)>;
+
+    fn next(&mut self) -> Option<Self::Item> {
+        loop {
+            if let Some(subtree) = self.next.take() {
+                let node = match self.pages.read(&subtree, self.widths) {
+                    Ok(node) => node,
+                    Err(error) => return Some(Err(error)),
+                };
+                let left = node.search(self.from)..node.len() + usize::from(!node.is_leaf());
+                self.path.push((subtree, node, left));
+            }
+            let (subtree, node, left) = self.path.last_mut()?;
+            match left.next() {
+                Some(index) if node.is_leaf() => return Some(Ok((node.key(index), node.value(index)))),
+                Some(index) => self.next = Some(subtree.child(node, index)),
+                None => drop(self.path.pop()),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,105 @@
+//! This reader agrees with redb, and survives any bytes.
+
+use proptest::prelude::*;
+use quorate_base::Disk;
+use quorate_testkit::Random;
+use quorate_testkit::disk::MemDisk;
+use redb::ReadableDatabase;
+
+use super::*;
+use crate::Options;
+use crate::store::file::{File, NEW_FILE, begin};
+use crate::store::row::TABLES;
+
+const TABLE: Definition = TABLES[0];
+
+/// A file after random commits, some of them beside a reader, and the rows of its first table.
+fn example(seed: u64, writes: usize) -> (Arc<dyn DiskFile>, BTreeMap<Bytes, Bytes>) {
+    let (disk, mut random, mut rows) = (MemDisk::default(), Random(seed), BTreeMap::new());
+    let file = File::begin(&disk, &Options::default(), None).unwrap();
+    let mut readers = Vec::new();
+    for _ in 0..5 {
+        readers.extend((random.below(3) == 0).then(|| file.db.begin_read().unwrap()));
+        let txn = begin(&file.db).unwrap();
+        let mut table = txn.open_table(TABLE).unwrap();
+        for _ in 0..writes {
+            let key = Bytes::from(format!("{:0200}", random.below(2 * writes as u64)));
+            if random.below(4) == 0 {
+                table.remove(&key[..]).unwrap();
+                rows.remove(&key);
+            } else {
+                let value = Bytes::from(vec![7; (1 << random.below(15)) - 1]);
+                table.insert(&key[..], &value[..]).unwrap();
+                rows.insert(key, value);
+            }
+        }
+        drop(table);
+        txn.commit().unwrap();
+    }
+    (disk.copy().open(NEW_FILE, false).unwrap(), rows)
+}
+
+#[test]
+fn it_finds_the_rows_that_redb_wrote_and_accounts_for_every_block() {
+    for seed in 1..6 {
+        let (file, rows) = example(seed, 300);
+        let pages = Pages::open(file, Checks::All).unwrap();
+        assert!(pages.rows(TABLE, &[]).map(Result::unwrap).eq(rows.clone()));
+        assert_eq!(pages.row_count(TABLE), rows.len() as u64);
+
+        let mut header = [0; HEADER_BYTES];
+        pages.file.read_at(0, &mut header).unwrap();
+        let root = |at| Link::of_root(&header, 64 + 128 * usize::from(header[9] & 1) + at);
+        pages.read_tables(root(8)).unwrap();
+        FreeSpace::read(&pages).unwrap();
+        let used = (1..pages.blocks).filter(|block| !pages.free.overlaps(*block..block + 1));
+        assert_eq!(used.count() as u64, pages.bytes_read() / BLOCK);
+
+        for (key, value) in rows {
+            assert_eq!(pages.get(TABLE, &[&key[..], b"x"].concat()).unwrap(), None);
+            assert_eq!(pages.get(TABLE, &key).unwrap(), Some(value.clone()));
+            assert_eq!(
+                pages.rows(TABLE, &key).next().unwrap().unwrap(),
+                (key.clone(), value)
+            );
+        }
+    }
+}
+
+#[test]
+fn an_intact_page_that_counts_as_free_is_damage() {
+    let (file, _) = example(1, 50);
+    // This combines the tables of the previous commit with the free space of the last one.
+    let (blocks, mut header) = (
+        ChecksummedFile::open(FILE, file.clone()).unwrap(),
+        [0; HEADER_BYTES],
+    );
+    blocks.read_at(0, &mut header).unwrap();
+    let [last, previous] = [header[9], !header[9]].map(|flags| 64 + 128 * usize::from(flags & 1) + 8);
+    header.copy_within(previous..previous + 32, last);
+    blocks.write_at(0, &header).unwrap();
+    let error = Pages::open(file, Checks::All).err().unwrap();
+    assert!(error.to_string().contains("counts as free"), "{error}");
+}
+
+proptest! {
+    #[test]
+    fn any_bytes_under_valid_checksums_give_sorted_rows_or_errors(
+        changes in prop::collection::vec((0..64u64, prop_oneof![0..16usize, 0..300usize], any::<u8>()), 1..20),
+    ) {
+        let (file, rows) = example(1, 20);
+        let blocks = ChecksummedFile::open(FILE, file.clone()).unwrap();
+        for (block, at, byte) in changes {
+            let mut bytes = [0; BLOCK as usize];
+            if blocks.read_at(block * BLOCK, &mut bytes).is_ok() {
+                bytes[at] = byte;
+                blocks.write_at(block * BLOCK, &bytes).unwrap();
+            }
+        }
+        blocks.sync().unwrap();
+        for pages in [Checks::Structure, Checks::All].into_iter().flat_map(|checks| Pages::open(file.clone(), checks)) {
+            prop_assert!(pages.rows(TABLE, &[]).flatten().is_sorted_by(|a, b| a.0 < b.0));
+            rows.keys().for_each(|key| drop(pages.get(TABLE, key)));
+        }
+    }
+}
