@@ -288,13 +288,60 @@ async fn two_damaged_members_of_five_are_repaired() {
     assert!(!run("events", damaged[0]).1.contains("CORRUPT"));
 }
 
+/// Changes the value in a stopped member's store, but keeps the checksums of its blocks valid.
+fn forge(server: &Server) {
+    /// The generator polynomial of CRC32C. Adding it to a message does not change the checksum.
+    const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
+    let path = server.data_dir.join("store");
+    let mut bytes = fs::read(&path).unwrap();
+    let at = bytes
+        .windows(MARK.len())
+        .position(|window| window == MARK.as_bytes());
+    bytes[at.unwrap()..]
+        .iter_mut()
+        .zip(POLYNOMIAL)
+        .for_each(|(byte, term)| *byte ^= term);
+    fs::write(path, bytes).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_upgraded_member_verifies_its_store_once_even_if_that_was_interrupted() {
+    let mut cluster = Cluster::start("repair-upgraded", 3, &["--scrub-interval=0"]).await;
+    put_value(&cluster.servers).await;
+    for (server, was_interrupted) in cluster.servers.iter_mut().zip([false, true]) {
+        server.kill();
+        forge(server);
+        let path = server.data_dir.join("repair-history");
+        let history =
+            json!({ "compared": quorate_replica::now_millis(), "verification_deferred": was_interrupted });
+        fs::write(&path, history.to_string()).unwrap();
+        server.start();
+        let repair = until_repaired(server, 1).await;
+        says(
+            repair["cause"].as_str().unwrap(),
+            &["not the one that its parent expects"],
+        );
+        assert_eq!(
+            server.log_text().contains("verifying the store before the start"),
+            was_interrupted
+        );
+        let is_saved = || {
+            fs::read_to_string(&path)
+                .unwrap()
+                .contains(r#""structure_verified":true"#)
+        };
+        wait_for("the end of the verification", async || is_saved().then_some(())).await;
+    }
+    assert!(!cluster.servers[2].log_text().contains("verifying the store"));
+}
+
 #[tokio::test]
 async fn a_single_member_resumes_its_scrub_and_only_reports_damage() {
     let mut server = single("repair-single", &[]).await;
     put_value(std::slice::from_ref(&server)).await;
     server.kill();
     // The next scrub would be due in 18 hours.
-    let interrupted = json!({ "scrub_started": quorate_replica::now_millis(), "scrub_position": [1] });
+    let interrupted = json!({ "scrub_started": quorate_replica::now_millis(), "scrub_position": [1], "structure_verified": true });
     fs::write(server.data_dir.join("repair-history"), interrupted.to_string()).unwrap();
     server.start_and_serve().await;
     until_reported(&server, &server, |it| it["scrub"]["last_completed"].is_u64()).await;

@@ -46,6 +46,7 @@ impl Observers {
 impl Observer for Observers {
     fn opened(&mut self, disk: Arc<dyn Disk>, kv: &Kv, existed: bool) {
         let has_run = self.repairs.history.open(disk.clone(), crate::now_millis());
+        crate::cluster::scrub::verify_at_start(&self.repairs, &*disk, kv);
         self.repairs.lost_store.store(has_run && !existed, Relaxed);
         if let Some(backup) = &self.backup {
             backup.opened(&*disk, kv.applied().index, kv.revision());

@@ -1,9 +1,9 @@
-//! Scrubbing: reads the log and the store from the disk and verifies their checksums, so that damage is found before a
+//! Scrubbing: reads the log and the store from the disk and verifies them, so that damage is found before a
 //! client or a failover needs the block. A scrub runs slowly in the background, or faster on request.
 //!
 //! A background scrub begins three quarters of the interval after the previous one, and takes at most the last
 //! quarter. Its position is saved, so restarts do not delay it. The log comes first and is not resumed, because a
-//! start verifies it anyway.
+//! start verifies it anyway. After an upgrade from 0.2.0 or 0.3.0, one scrub runs at once, whatever the schedule.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,11 +13,12 @@ use std::time::Duration;
 use quorate::{LogScrubPosition, MetricsText};
 use quorate_admin::repair::{MemberScrubbed, Scrub};
 use quorate_admin::{Id, Millis};
-use quorate_base::Damage;
-use quorate_kv::{ScrubPosition, ScrubStep, Scrubber};
+use quorate_base::{Damage, Disk};
+use quorate_kv::{Kv, ScrubPosition, ScrubStep, Scrubber};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
+use super::repair::Repairs;
 use crate::{Cluster, Error, Root, now_millis};
 
 /// Bytes per second. A background scrub is as slow as its interval allows, and a requested one has the highest rate.
@@ -104,7 +105,7 @@ impl Cluster {
         // Without a schedule, nothing resumes an interrupted scrub.
         let continues = scrub.interval_ms.is_some() || repairs.scrubs.unanswered().is_some();
         repairs.history.read(|saved| {
-            scrub.running = continues && saved.scrub_position.is_some();
+            scrub.running = (continues || !saved.structure_verified) && saved.scrub_position.is_some();
             if scrub.running {
                 scrub.done_bytes = saved.scrub_bytes;
                 scrub.total_bytes = repairs.scrubs.total_bytes.load(Relaxed).max(saved.scrub_bytes);
@@ -155,11 +156,46 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
+/// Verifies a store before it is used, if the last process ended before the scrub after an upgrade did. A flush into a
+/// damaged store can abort the process inside redb, and would do so again at every start.
+///
+/// Starts alternate between this and the background. Otherwise a large store could exceed a start-up timeout each time.
+pub(crate) fn verify_at_start(repairs: &Repairs, disk: &dyn Disk, kv: &Kv) {
+    let history = &repairs.history;
+    if history.read(|saved| saved.structure_verified) {
+        return;
+    }
+    history.update(|saved| saved.verification_deferred = !saved.verification_deferred);
+    let saved = history.read(Clone::clone);
+    if let Err(error) = saved.save(disk) {
+        tracing::warn!(%error, "cannot save the history of repairs");
+    }
+    if saved.verification_deferred {
+        return;
+    }
+    tracing::info!("verifying the store before the start, because an earlier version may have damaged it");
+    match kv.scrubber().step(&ScrubPosition::default(), |_| false) {
+        Ok(_) => history.update(|saved| saved.structure_verified = true),
+        Err(error) if Damage::of(&error).is_some_and(|damage| disk.request_repair(damage)) => {}
+        Err(error) => {
+            tracing::error!(%error, "the store fails its verification: restore a backup, or try `quorate salvage`")
+        }
+    }
+}
+
 /// Never completes.
 async fn in_background(cluster: &Cluster) {
+    let history = &cluster.repairs().history;
+    while !history.read(|saved| saved.structure_verified) {
+        cluster.serving().await;
+        tracing::info!("verifying the store once, because an earlier version may have damaged it");
+        if let Err(error) = Pass::new(cluster, Duration::ZERO).run(None).await {
+            tracing::warn!(%error, "the scrub was interrupted");
+            sleep(POLL_INTERVAL).await;
+        }
+    }
     while let Some(interval) = cluster.options.repair.scrub_interval {
         cluster.serving().await;
-        let history = &cluster.repairs().history;
         let (position, started) = history.read(|saved| (saved.scrub_position.clone(), saved.scrub_started));
         if position.is_some() || now_millis().abs_diff(started) >= millis(interval) / 4 * 3 {
             let position = position.as_deref().map(ScrubPosition::from_bytes);
@@ -203,7 +239,8 @@ impl<'a> Pass<'a> {
     async fn run(mut self, resume_at: Option<ScrubPosition>) -> Result<MemberScrubbed, ScrubError> {
         let (cluster, history) = (self.cluster, &self.cluster.repairs().history);
         cluster.ready().await?;
-        if resume_at.is_none() {
+        let is_whole = resume_at.is_none();
+        if is_whole {
             self.scrubber().await?;
             history.update(|saved| {
                 (saved.scrub_started, saved.scrub_bytes) = (now_millis(), 0);
@@ -217,6 +254,7 @@ impl<'a> Pass<'a> {
         result.damage = self.damage;
         let known = history.update(|saved| {
             result.bytes = saved.scrub_bytes;
+            saved.structure_verified |= is_whole;
             (saved.scrub_position, saved.scrub_completed) = (None, Some(now_millis()));
             std::mem::replace(&mut saved.damage, unrepaired.clone())
         });
@@ -320,12 +358,8 @@ impl<'a> Pass<'a> {
 
 /// One step of the store. It reads for at least as long as it took to begin, so that it gets ahead on any disk.
 fn step(scrubber: &Scrubber, from: &ScrubPosition, max_bytes: u64) -> io::Result<Option<ScrubStep>> {
-    let (called, mut deadline, mut last) = (Instant::now(), None, 0);
+    let (called, mut deadline) = (Instant::now(), None);
     scrubber.step(from, |bytes| {
-        // Most rows share their block with the previous one.
-        if std::mem::replace(&mut last, bytes) == bytes {
-            return false;
-        }
         let now = Instant::now();
         bytes >= max_bytes || now >= *deadline.get_or_insert(now + STEP_TIME.max(now - called))
     })

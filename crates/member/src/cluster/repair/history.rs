@@ -39,6 +39,11 @@ pub(crate) struct Saved {
     /// The bytes that it has verified.
     pub scrub_bytes: u64,
     pub scrub_completed: Option<Millis>,
+    /// Versions 0.2.0 and 0.3.0, which could damage a store under valid checksums, have not run since the last whole
+    /// scrub. They drop this field when they write the file.
+    pub structure_verified: bool,
+    /// The last start has left that scrub to the background.
+    pub verification_deferred: bool,
     /// The damage in the store that the last scrub has found, if no repair was possible.
     pub damage: Option<String>,
     /// When this member last compared the keys of all.
@@ -77,6 +82,8 @@ impl History {
                 created: now,
                 scrub_started: now,
                 compared: now,
+                // Both of those versions create the file.
+                structure_verified: error.kind() == io::ErrorKind::NotFound,
                 ..Saved::default()
             }
         });
@@ -165,12 +172,8 @@ impl History {
             let Some(disk) = self.disk.get().cloned() else {
                 continue;
             };
-            let json = serde_json::to_vec(&*self.lock()).expect("the history is valid JSON");
-            let save = move || {
-                // On a full disk, the log needs the space of an incomplete file.
-                replace_file(&*disk, NAME, STAGING, &json).inspect_err(|_| drop(disk.remove(STAGING)))
-            };
-            let saved = quorate_env::spawn_blocking(save).await;
+            let content = self.lock().clone();
+            let saved = quorate_env::spawn_blocking(move || content.save(&*disk)).await;
             let saved = saved.unwrap_or_else(|panic| Err(io::Error::other(panic)));
             let was_failing = std::mem::replace(&mut is_failing, saved.is_err());
             if let (Err(error), false) = (saved, was_failing) {
@@ -182,6 +185,13 @@ impl History {
 }
 
 impl Saved {
+    /// Writes the file.
+    pub fn save(&self, disk: &dyn Disk) -> io::Result<()> {
+        let json = serde_json::to_vec(self).expect("the history is valid JSON");
+        // On a full disk, the log needs the space of an incomplete file.
+        replace_file(disk, NAME, STAGING, &json).inspect_err(|_| drop(disk.remove(STAGING)))
+    }
+
     fn open_repair(&mut self, kind: RepairKind) -> Option<&mut Repair> {
         let is_open = |repair: &&mut Repair| repair.kind == kind && repair.finished.is_none();
         self.repairs.iter_mut().find(is_open)
