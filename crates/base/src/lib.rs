@@ -15,12 +15,15 @@ pub mod disk;
 pub mod ids;
 pub mod machine;
 pub mod parts;
+mod shrink;
 
 pub use backoff::Backoff;
 pub use damage::{Damage, DamageKind};
 pub use disk::{Disk, DiskFile};
 pub use ids::{GroupId, Index, LogId, NodeId, Term};
 pub use machine::{Digest, Job, LogRetention, SnapshotReader, StateMachine};
+#[doc(hidden)]
+pub use shrink::Shrink;
 
 /// What to do about a member whose data must not be used. Error messages end with this. With its old id and
 /// without its data, the member could vote twice.

@@ -72,6 +72,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-env",
             "quorate",
             "quorate-kv",
+            "quorate-marks",
             "quorate-proto",
         ],
     ),

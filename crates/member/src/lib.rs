@@ -28,6 +28,7 @@ pub mod ids;
 #[doc(hidden)]
 pub mod internals;
 mod keyspaces;
+mod limits;
 mod memory_limit;
 mod observers;
 mod options;

@@ -56,6 +56,12 @@ pub struct Options {
     /// The entries and bytes of the log that are kept for lagging members. Tests lower them to cause snapshots.
     #[doc(hidden)]
     pub log_retention: Option<(u64, u64)>,
+    /// Lowers the sizes of all caches, buffers and thresholds, for tests.
+    #[doc(hidden)]
+    pub shrink: quorate_base::Shrink,
+    /// A test's disk for the log and the store, in place of the data directory.
+    #[doc(hidden)]
+    pub disk: Option<Arc<dyn quorate_base::Disk>>,
 }
 
 impl Default for Options {
@@ -83,6 +89,8 @@ impl Default for Options {
             witness_store: None,
             initial_witness: None,
             log_retention: None,
+            shrink: Default::default(),
+            disk: None,
         }
     }
 }

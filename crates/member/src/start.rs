@@ -58,7 +58,7 @@ impl Handles {
             .memory_limit
             .map_or_else(MemoryLimit::detect, |limit| (limit, "configured"));
         tracing::info!(%limit, source, "memory limit");
-        let budget = Arc::new(Budget::new(limit, options.stall_timeout));
+        let budget = Arc::new(Budget::new(limit, options.stall_timeout, options.shrink));
         let (records, repairs) = (Records::default(), Arc::new(Repairs::default()));
         let (zookeeper, consul) = (
             Arc::new(zookeeper::Shared::default()),
@@ -80,7 +80,12 @@ impl Handles {
         let mut config = NodeConfig::of(&node);
         let store_options = budget.store_options(quorate_kv::Options::of_member(node.id.0));
         let mut at_open = None;
-        let mut builder = Builder::from(node).finalize_after(options.finalize_after);
+        let mut builder = Builder::from(node)
+            .finalize_after(options.finalize_after)
+            .shrink(options.shrink);
+        if let Some(disk) = &options.disk {
+            builder = builder.disk(disk.clone());
+        }
         if let Some((entries, bytes)) = options.log_retention {
             builder = builder.log_retention(entries, bytes);
         }
@@ -132,7 +137,11 @@ impl Handles {
             disk_usage: Default::default(),
             hashing: Default::default(),
             fail,
-            snapshots: Arc::new(Semaphore::new(SNAPSHOTS)),
+            snapshots: Arc::new(Semaphore::new(options.shrink.limit(
+                "snapshots",
+                SNAPSHOTS,
+                1..=4,
+            ))),
         };
         let member = Arc::new(MemberState {
             config,

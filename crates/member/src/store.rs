@@ -17,6 +17,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate::Handle;
 use quorate_kv::{Applied, Kv};
+use quorate_marks::reached;
 use tokio::runtime::Handle as Runtime;
 
 use crate::Error;
@@ -84,8 +85,10 @@ impl Store {
                 self.handle.catch_up().await?;
             }
             if let Some(kv) = self.kv.try_read() {
+                reached!("member.read.beside_node");
                 return Ok(look(&kv));
             }
+            reached!("member.read.during_batch");
             // The state here now includes what a linearizable read must see.
             serializable = true;
         }

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::{Disk, GroupId, NodeId, StateMachine};
+use quorate_base::{Disk, GroupId, NodeId, Shrink, StateMachine};
 use quorate_node::repair::RepairLimit;
 use tokio::runtime::{Handle as Runtime, RuntimeFlavor};
 use tracing::{Instrument, Span};
@@ -39,6 +39,7 @@ pub(crate) struct Tuning {
     pub replace_after: Option<Duration>,
     /// Bytes per second.
     pub snapshot_rate: Option<u64>,
+    pub shrink: Shrink,
 }
 
 #[derive(Debug, Default)]
@@ -89,6 +90,7 @@ impl Builder {
             repair_limit: RepairLimit::new(3, 3600),
             replace_after: None,
             snapshot_rate: None,
+            shrink: Shrink::default(),
         };
         Builder {
             config,
@@ -228,6 +230,13 @@ impl Builder {
     /// [many](Builder::start_groups). The default is 64 MiB.
     pub fn snapshot_rate(mut self, bytes_per_second: u64) -> Builder {
         self.tuning.snapshot_rate = Some(bytes_per_second);
+        self
+    }
+
+    /// Lowers the sizes of the node's caches, buffers and log segments, for tests.
+    #[doc(hidden)]
+    pub fn shrink(mut self, shrink: Shrink) -> Builder {
+        self.tuning.shrink = shrink;
         self
     }
 

@@ -7,12 +7,13 @@ use std::path::Path;
 use std::sync::Arc;
 
 use quorate_base::disk::is_full;
-use quorate_base::{Disk, Index, NodeId, StateMachine};
+use quorate_base::{Disk, Index, NodeId, Shrink, StateMachine};
 use quorate_node::event::MachineOp;
 use quorate_node::handshake::{NodeInfo, Served};
 use quorate_node::known_peers::KnownPeers;
 use quorate_node::repair::RepairSetup;
 use quorate_node::{Boot, BootError, MEMBERSHIP_LEVEL, Node, NodeConfig};
+use quorate_raft::Limits;
 use quorate_wal::{Options, Wal};
 
 use crate::builder::Tuning;
@@ -68,6 +69,7 @@ pub(crate) fn open_stored(
     disk: &Arc<dyn Disk>,
     kind: Kind,
     listens: bool,
+    shrink: Shrink,
 ) -> Result<Stored, StartError> {
     let dir = config.data_dir.clone();
     let drawn = || StartError::io("generate a random number");
@@ -80,7 +82,7 @@ pub(crate) fn open_stored(
             source,
         })?;
     let (seed, nonce) = (random().map_err(drawn())?, random().map_err(drawn())?);
-    let (wal, log) = open_log(&mut identity, disk, &dir)?;
+    let (wal, log) = open_log_with(&mut identity, disk, &dir, shrink)?;
     if kind == Kind::OneGroup
         && let Some((group, _)) = wal.groups().next()
     {
@@ -110,6 +112,7 @@ pub(crate) fn open_stored(
 
 /// `defaults` with the settings of the application.
 pub(crate) fn node_config(config: &Config, tuning: Tuning, defaults: NodeConfig) -> NodeConfig {
+    let defaults = shrunk(tuning.shrink, defaults);
     let kept = tuning
         .retention
         .unwrap_or((defaults.keep_entries, defaults.keep_bytes));
@@ -124,6 +127,29 @@ pub(crate) fn node_config(config: &Config, tuning: Tuning, defaults: NodeConfig)
         keep_bytes: kept.1,
         snapshot_rate: tuning.snapshot_rate.unwrap_or(defaults.snapshot_rate),
         ..defaults
+    }
+}
+
+fn shrunk(shrink: Shrink, usual: NodeConfig) -> NodeConfig {
+    let bytes = || 1 << 10..=256 << 10;
+    let raft = &usual.limits;
+    NodeConfig {
+        limits: Limits {
+            max_append_bytes: shrink.limit("raft.append", raft.max_append_bytes, bytes()),
+            max_inflight: shrink.limit("raft.inflight", raft.max_inflight, 1..=64),
+            max_inflight_bytes: shrink.limit("raft.inflight_bytes", raft.max_inflight_bytes, bytes()),
+            max_uncommitted_bytes: shrink.limit("raft.uncommitted", raft.max_uncommitted_bytes, bytes()),
+        },
+        cache_bytes: shrink.limit("node.cache", usual.cache_bytes, bytes()),
+        apply_bytes: shrink.limit("node.apply", usual.apply_bytes, bytes()),
+        frame_bytes: shrink.limit("node.frame", usual.frame_bytes, bytes()),
+        keep_entries: shrink.limit("node.keep_entries", usual.keep_entries, 1..=64),
+        keep_bytes: shrink.limit("node.keep_bytes", usual.keep_bytes, bytes()),
+        lag_bytes: shrink.limit("node.lag", usual.lag_bytes, 64 << 10..=1 << 20),
+        chunk_bytes: shrink.limit("node.chunk", usual.chunk_bytes, 2 << 10..=64 << 10),
+        chunk_window: shrink.limit("node.chunk_window", usual.chunk_window, 1..=8),
+        hold_bytes: shrink.limit("node.hold", usual.hold_bytes, 256 << 10..=8 << 20),
+        ..usual
     }
 }
 
@@ -196,10 +222,21 @@ pub(crate) fn open_log(
     disk: &Arc<dyn Disk>,
     dir: &Path,
 ) -> Result<(Wal, Boot), StartError> {
+    open_log_with(identity, disk, dir, Shrink::default())
+}
+
+fn open_log_with(
+    identity: &mut Identity,
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    shrink: Shrink,
+) -> Result<(Wal, Boot), StartError> {
     let mut log = Boot::new();
+    let usual = Options::new(identity.log());
     let options = Options {
         must_exist: identity.founded(),
-        ..Options::new(identity.log())
+        segment_bytes: shrink.limit("wal.segment", usual.segment_bytes, 16 << 10..=512 << 10),
+        ..usual
     };
     let visit = &mut |record| log.record(record);
     let mut wal = match Kind::of(&**disk, dir)? {

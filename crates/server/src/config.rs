@@ -193,6 +193,12 @@ pub struct ServerOptions {
     pub initial_witness: Option<String>,
     /// How this member authenticates to the witness.
     pub witness_credentials: quorate_backup::witness::Credentials,
+    /// Lowers the sizes of all caches, buffers and thresholds, for tests.
+    #[doc(hidden)]
+    pub shrink: quorate_base::Shrink,
+    /// A test's disk for the log and the store, in place of the data directory.
+    #[doc(hidden)]
+    pub disk: Option<Arc<dyn quorate_base::Disk>>,
 }
 
 // Released versions had these, and the witness's store would take them away. The options never call it.
@@ -212,6 +218,8 @@ impl Default for ServerOptions {
             repair: replica.repair,
             initial_witness: None,
             witness_credentials: Default::default(),
+            shrink: replica.shrink,
+            disk: None,
             console: true,
             zookeeper_ports: Vec::new(),
             zookeeper: ZooKeeperOptions::default(),

@@ -194,6 +194,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     options.consul_retention = extra.consul_retention;
     options.lease_checkpoints = extra.lease_checkpoints;
     options.repair = extra.repair;
+    (options.shrink, options.disk) = (extra.shrink, extra.disk.clone());
     options.initial_witness = extra.initial_witness.clone();
     options.witness_store = Some(Arc::new(witness::Stores::new(extra.witness_credentials.clone())));
     if max_probes > 0 {

@@ -12,6 +12,7 @@ const LAYERS: &[&[&str]] = &[
         "error",
         "files",
         "ids",
+        "limits",
         "memory_limit",
         "supervise",
         "urls",

@@ -272,7 +272,12 @@ impl<'a> Pass<'a> {
         let mut next = Some(LogScrubPosition::default());
         while let Some(position) = next {
             let began = Instant::now();
-            let step = self.cluster.node().scrub_log(position, STEP_BYTES).await;
+            let max_bytes = self
+                .cluster
+                .options
+                .shrink
+                .limit("scrub.log", STEP_BYTES, 8 << 10..=256 << 10);
+            let step = self.cluster.node().scrub_log(position, max_bytes).await;
             let step = step.map_err(|_| Error::Stopped)?;
             if let Some(damage) = step.damage {
                 self.damage.push(damage.to_string());
@@ -292,6 +297,8 @@ impl<'a> Pass<'a> {
             let (scrubber, began, from) = (self.scrubber().await?, Instant::now(), position.clone());
             // A slow scrub takes small steps, so that its position is saved often.
             let max_bytes = self.rate().clamp(STEP_BYTES, STORE_STEP_BYTES);
+            let shrink = self.cluster.options.shrink;
+            let max_bytes = shrink.limit("scrub.store", max_bytes, 64 << 10..=1 << 20);
             let step = quorate_env::spawn_blocking(move || step(&scrubber, &from, max_bytes)).await;
             match step.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
                 // A snapshot has replaced the store.

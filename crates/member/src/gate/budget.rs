@@ -15,11 +15,13 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::time::Duration;
 
 use quorate::MetricsText;
+use quorate_base::Shrink;
 use quorate_env::HashMap;
 use quorate_kv::ReadView;
 use quorate_kv::watch::{HubOptions, Meter};
 
 pub use crate::error::MemoryError;
+use crate::limits::{self, Limits};
 pub use crate::memory_limit::{LimitTooSmall, MemoryLimit};
 pub use link::{Link, Transfer};
 pub use message::{Payload, Received, Upload};
@@ -42,6 +44,8 @@ const SMALL_RESULT: usize = 5 * MIB;
 #[derive(Debug)]
 pub struct Budget {
     limit: MemoryLimit,
+    shrink: Shrink,
+    pub(crate) limits: Limits,
     cache_bytes: usize,
     stall_timeout: Duration,
     /// What has been received of requests that wait for `requests`.
@@ -70,7 +74,7 @@ fn request_lane(bytes: usize) -> Lane {
 }
 
 impl Budget {
-    pub(crate) fn new(limit: MemoryLimit, stall_timeout: Duration) -> Budget {
+    pub(crate) fn new(limit: MemoryLimit, stall_timeout: Duration, shrink: Shrink) -> Budget {
         // The process, the log's cache, Raft's queues, the store's in-memory tables and the allocator's slack.
         let eighth = limit.bytes() / 8;
         let baseline = 80 * MIB + eighth + eighth.min(48 * MIB);
@@ -80,15 +84,17 @@ impl Budget {
         let cache_bytes = percent(30).saturating_sub(32 * MIB).max(16 * MIB);
         Budget {
             limit,
+            shrink,
+            limits: Limits::new(shrink),
             cache_bytes,
             stall_timeout,
             queued: Pool::new(percent(6)),
-            requests: Pool::new(percent(14)),
-            views: Pool::new(percent(7)),
+            requests: Pool::new(shrink.limit("pool.requests", percent(14), 1 << 20..=8 << 20)),
+            views: Pool::new(shrink.limit("pool.views", percent(7), 256 << 10..=8 << 20)),
             pinned: Mutex::default(),
-            responses: Pool::new(percent(20)),
+            responses: Pool::new(shrink.limit("pool.responses", percent(20), 4 << 20..=64 << 20)),
             events: Meter::default(),
-            event_capacity: percent(8),
+            event_capacity: shrink.limit("pool.events", percent(8), 1 << 20..=8 << 20),
             refusals: AtomicU64::new(0),
             stalls: AtomicU64::new(0),
         }
@@ -102,29 +108,32 @@ impl Budget {
     /// Fits the store's cache and tables to the limit.
     pub(crate) fn store_options(&self, options: quorate_kv::Options) -> quorate_kv::Options {
         let backlog_bytes = options.backlog_bytes.min(self.limit.bytes() / 16);
-        quorate_kv::Options {
+        let fitted = quorate_kv::Options {
             cache_bytes: self.cache_bytes,
             flush_bytes: options.flush_bytes.min(backlog_bytes / 2),
             backlog_bytes,
             recent_bytes: options.recent_bytes.min(self.limit.bytes() / 32),
             event_bytes: options.event_bytes.min(self.event_capacity / 2),
             ..options
-        }
+        };
+        limits::store_options(self.shrink, fitted)
     }
 
     /// The part of the baseline for log entries that a lagging member needs. A small limit has none to spare.
     pub(crate) fn log_overflow(&self) -> usize {
-        (self.limit.bytes().saturating_sub(512 * MIB) / 16).min(64 * MIB)
+        let bytes = (self.limit.bytes().saturating_sub(512 * MIB) / 16).min(64 * MIB);
+        self.shrink.limit("node.overflow", bytes, 1 << 10..=256 << 10)
     }
 
     /// Fits the queues of watchers to the limit.
     pub(crate) fn hub_options(&self, options: HubOptions) -> HubOptions {
-        HubOptions {
+        let fitted = HubOptions {
             queue_bytes: options.queue_bytes.min(self.event_capacity / 64),
             stream_bytes: options.stream_bytes.min(self.event_capacity / 16),
             history_bytes: options.history_bytes.min(self.event_capacity / 64),
             ..options
-        }
+        };
+        limits::hub_options(self.shrink, fitted)
     }
 
     pub(crate) fn events_are_full(&self) -> bool {

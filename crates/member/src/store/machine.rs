@@ -10,6 +10,7 @@ use quorate_base::{
     Damage, DamageKind, Digest, Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine,
 };
 use quorate_kv::{AlarmKind, Applied, Command, EntryOutput, Error, Kv, Options, Returning};
+use quorate_marks::reached;
 use tokio::time::Instant;
 
 use super::leases::Leases;
@@ -112,6 +113,7 @@ impl KvMachine {
         let mut kv = self.kv.take().expect("a machine has its store");
         let replaced = replace(&mut kv);
         self.kv.put(kv);
+        reached!("member.store.replaced");
         if replaced.as_ref().is_err_and(quorate_base::disk::is_full) {
             self.status.disk_full.store(true, Relaxed);
         }
@@ -179,6 +181,7 @@ impl StateMachine for KvMachine {
 
     fn batch_applied(&mut self) {
         self.observer.batch_ended();
+        reached!("member.batch.applied");
         if self.failure.is_some() {
             return;
         }
@@ -189,6 +192,7 @@ impl StateMachine for KvMachine {
             kv.take_events()
         };
         if let Some(events) = events {
+            reached!("member.batch.has_events");
             if self.kv.read().auth().has_reserved_keys() {
                 self.status.keyspace_written.notify_one();
             }
@@ -238,6 +242,7 @@ impl StateMachine for KvMachine {
     fn backlog(&self) -> bool {
         let backlog = self.kv.read().backlog();
         if backlog {
+            reached!("member.store.backlog");
             self.status.backlog.store(true, Relaxed);
         }
         backlog

@@ -111,9 +111,15 @@ impl Site {
         open: impl FnOnce(Arc<dyn Disk>) -> F,
     ) -> Result<Box<Opened<S>>, StartError> {
         // The work continues if this future is dropped, and must keep the directory locked.
-        let (mut config, listens) = (self.config.clone(), self.listens);
+        let (mut config, listens, shrink) = (self.config.clone(), self.listens, self.tuning.shrink);
         let (disk, lock) = (self.disk.clone(), self.lock.clone());
-        let stored = blocking(move || (open_stored(&mut config, &disk, kind, listens), config, lock));
+        let stored = blocking(move || {
+            (
+                open_stored(&mut config, &disk, kind, listens, shrink),
+                config,
+                lock,
+            )
+        });
         let (stored, config, lock) = stored.await;
         let mut stored = stored?;
         if config.id != self.config.id {

@@ -17,6 +17,7 @@ use quorate::Handle;
 use quorate_kv::keyspace::Horizons;
 use quorate_kv::watch::{Charge, Hub, Portion, StreamId, WatchRequest, WatchResponse};
 use quorate_kv::{Access, Auth, AuthError, EventBatch, History, Requester};
+use quorate_marks::reached;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
@@ -405,6 +406,7 @@ impl HubTask {
     }
 
     fn on_history(&mut self, read: Result<Read, Error>) {
+        reached!("member.watch.history_read");
         self.history_read = None;
         self.check_owners();
         match read {

@@ -65,7 +65,7 @@ impl<Found, Request> Looked<Found, Request> {
         if bytes <= UNACCOUNTED_BYTES {
             return Looked::Found(found, None, request);
         }
-        if budget.responses.admits_quick(bytes) {
+        if bytes <= budget.limits.quick_bytes && budget.responses.admits_quick(bytes) {
             Looked::Found(found, Some(budget.responses.charge(bytes)), request)
         } else {
             Looked::TooLarge(request)

@@ -11,18 +11,14 @@ use std::task::{Context, Poll, ready};
 use futures_util::Stream;
 use quorate_kv::AuthError;
 use quorate_kv::watch::{StreamId, WatchRequest, WatchResponse};
+use quorate_marks::reached;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::hub::queue::{self, queue};
 use super::hub::{HubRequest, Outlet, Signal};
+use crate::limits::Limits;
 use crate::records::activity::{Activity, Client};
 use crate::{Caller, Credentials, Error, Etcd};
-
-/// Responses that wait in one stream's queue.
-const STREAM_QUEUE: usize = 16;
-
-/// The queue takes no more responses once their events have this many bytes.
-const STREAM_QUEUE_BYTES: usize = 512 << 10;
 
 /// Turns the events of one stream into the messages of a protocol.
 ///
@@ -76,10 +72,12 @@ impl Etcd {
         self.gate.check_withdrawn()?;
         self.check_leader(&caller).await?;
         self.gate.admit_on_voter(&caller).await?;
-        let (out, responses) = queue(STREAM_QUEUE);
+        let limits = self.gate.budget.limits;
+        let (out, responses) = queue(limits.watch_queue);
         let ending = Ending::default();
         let queued_bytes = Arc::new(AtomicUsize::new(0));
         let out = Box::new(SinkOutlet {
+            limits,
             queued_bytes: queued_bytes.clone(),
             sink,
             out,
@@ -109,6 +107,7 @@ impl Etcd {
             id,
             responses,
             queued_bytes,
+            max_bytes: limits.watch_queue_bytes,
             ending,
             has_ended: false,
             signals: self.state.hub.signals.clone(),
@@ -119,6 +118,7 @@ impl Etcd {
 }
 
 struct SinkOutlet<S: WatchSink> {
+    limits: Limits,
     sink: S,
     /// Each message with the size of its events.
     out: queue::Sender<(S::Message, usize)>,
@@ -147,14 +147,15 @@ impl<S: WatchSink> Outlet for SinkOutlet<S> {
             self.recent.pop_front();
         }
         self.out.fill(|| {
-            if self.queued_bytes.load(SeqCst) >= STREAM_QUEUE_BYTES {
+            if self.queued_bytes.load(SeqCst) >= self.limits.watch_queue_bytes {
+                reached!("member.watch.queue_full");
                 return None;
             }
             let response = next()?;
             if response.canceled {
                 record_cancellation(&self.activity, &self.client, &response);
             }
-            if self.recent.len() == STREAM_QUEUE {
+            if self.recent.len() == self.limits.watch_queue {
                 self.recent.pop_front();
             }
             let first = response.events.first_revision().unwrap_or(0);
@@ -254,6 +255,7 @@ pub struct WatchStream<M> {
     id: StreamId,
     responses: queue::Receiver<(M, usize)>,
     queued_bytes: Arc<AtomicUsize>,
+    max_bytes: usize,
     ending: Ending,
     has_ended: bool,
     signals: mpsc::UnboundedSender<Signal>,
@@ -274,7 +276,7 @@ impl<M> Stream for WatchStream<M> {
             return Poll::Ready(error.map(Err));
         };
         let before = self.queued_bytes.fetch_sub(bytes, SeqCst);
-        if self.responses.hub_waits() || (before - bytes..before).contains(&(STREAM_QUEUE_BYTES - 1)) {
+        if self.responses.hub_waits() || (before - bytes..before).contains(&(self.max_bytes - 1)) {
             let _ = self.signals.send(Signal::Room(self.id));
         }
         Poll::Ready(Some(Ok(response)))

@@ -20,6 +20,7 @@ use quorate_kv::{
     Access, KeyValue, ListError, Operation, Part, RangeRequest, ReadLimits, ResponseOp, StreamedResponse,
     TxnRequest,
 };
+use quorate_marks::reached;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 
@@ -29,23 +30,20 @@ use crate::gate::list_threads::ListThreads;
 use crate::gate::permit::Rows;
 use crate::gate::results::Written;
 use crate::gate::workers::{Work, Workers};
+use crate::limits::Limits;
 use crate::records::activity::Meter;
 use crate::{Caller, Error, Etcd, Lifecycle};
 
-/// The size of a chunk of encoded bytes.
-const CHUNK: usize = 128 << 10;
 /// Chunks that wait for the front end.
 const QUEUED_CHUNKS: usize = 4;
-/// Memory for those and the one that is being encoded.
-const ENCODED: usize = (QUEUED_CHUNKS + 2) * CHUNK;
-/// Memory for keys that every download has.
-const MIN_BATCH: usize = 1 << 20;
-/// Larger batches are read with fewer page accesses, so a download uses up to this much idle memory for one.
-const MAX_BATCH: usize = 64 << 20;
-/// A step gives its thread to other downloads after this many bytes, or after this time: a sorted or filtered range
-/// may scan for long and return little.
-const STEP_BYTES: usize = 8 << 20;
+/// A step gives its thread to other downloads after [`Limits::step_bytes`], or after this time: a sorted or filtered
+/// range may scan for long and return little.
 const STEP_TIME: Duration = Duration::from_millis(20);
+
+/// The memory that every download has: for a batch of keys, the queued chunks, and the one that is being encoded.
+fn min_memory(limits: &Limits) -> usize {
+    limits.min_batch + (QUEUED_CHUNKS + 2) * limits.chunk_bytes
+}
 
 /// Encodes the [`Part`]s of a response in a protocol.
 pub trait Encoder: Send + 'static {
@@ -171,6 +169,7 @@ impl Download {
                     }
                 }
             };
+            reached!("member.download.queued");
             encoder = job.encoder;
             drop(job.reading);
             admission = Some(self.queue(pinned).await?);
@@ -219,7 +218,7 @@ impl Download {
                     .gate
                     .budget
                     .responses
-                    .reserve(Lane::Small, MIN_BATCH + ENCODED);
+                    .reserve(Lane::Small, min_memory(&etcd.gate.budget.limits));
                 (etcd.member.unless_stopping(small).await?, None)
             }
         };
@@ -246,6 +245,7 @@ impl Download {
                 Box::new(move |cancelled| StreamedResponse::txn(view, &txn, cancelled))
             }
             Source::Written(written) => {
+                reached!("member.download.of_write");
                 let response = written.as_ref().expect("it is in use").response.clone();
                 Box::new(|_| Ok(response))
             }
@@ -257,7 +257,9 @@ impl Download {
             view_room,
             parts: VecDeque::new(),
             buffered: 0,
-            base: reservation.bytes().saturating_sub(MIN_BATCH),
+            base: reservation
+                .bytes()
+                .saturating_sub(etcd.gate.budget.limits.min_batch),
             reservation,
             stream_bytes: etcd.stream_bytes(),
             cancelled: cancel.0.clone(),
@@ -297,7 +299,7 @@ impl Etcd {
     /// The memory for a response of unbounded size. A single value may exceed a batch, and is held both decoded and
     /// encoded.
     pub(super) fn stream_bytes(&self) -> usize {
-        let bytes = MIN_BATCH + ENCODED + 2 * self.member.config.max_request_bytes;
+        let bytes = min_memory(&self.gate.budget.limits) + 2 * self.member.config.max_request_bytes;
         // The lane's maximum would be granted only while no small response is under way.
         bytes.min(self.gate.budget.responses.capacity() / 2)
     }
@@ -322,6 +324,7 @@ async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, gate: Gate) {
     let sender = job.sender.clone();
     let error = loop {
         if sender.reserve_many(QUEUED_CHUNKS / 2).await.is_err() {
+            reached!("member.download.abandoned");
             return;
         }
         if gate.lifecycle() == Lifecycle::Repairing {
@@ -383,12 +386,13 @@ impl Reading {
 
     /// Returns the memory that is not in use.
     fn settle(&mut self) {
-        self.reservation.resize(self.base + self.held().max(MIN_BATCH));
+        self.reservation
+            .resize(self.base + self.held().max(self.budget.limits.min_batch));
     }
 
     /// Takes idle memory, and returns how much the next part may use.
     fn room(&mut self) -> usize {
-        self.reservation.grow_if_idle(MAX_BATCH);
+        self.reservation.grow_if_idle(self.budget.limits.max_batch);
         self.reservation.bytes().saturating_sub(self.base + self.held())
     }
 
@@ -406,7 +410,7 @@ impl Reading {
         let Some(mut response) = self.response.take() else {
             return Ok(0);
         };
-        let part = response.next_part(self.limits(room.max(MIN_BATCH / 4)))?;
+        let part = response.next_part(self.limits(room.max(self.budget.limits.min_batch / 4)))?;
         let bytes = part.as_ref().map_or(0, Part::memory);
         self.buffered += bytes;
         self.parts.extend(part);
@@ -423,11 +427,11 @@ impl Reading {
     fn fill(&mut self) -> Result<bool, ListError> {
         let (mut bytes, began) = (0, Instant::now());
         while self.response.is_some() {
-            if bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME {
+            if bytes >= self.budget.limits.step_bytes || began.elapsed() >= STEP_TIME {
                 return Ok(true);
             }
             let room = self.room();
-            if room < MIN_BATCH / 4
+            if room < self.budget.limits.min_batch / 4
                 && self
                     .response
                     .as_ref()
@@ -443,7 +447,9 @@ impl Reading {
 
     /// Moves to the large lane, if that needs no waiting.
     fn try_admit(&mut self) -> bool {
-        let more = self.stream_bytes.saturating_sub(MIN_BATCH + self.base);
+        let more = self
+            .stream_bytes
+            .saturating_sub(self.budget.limits.min_batch + self.base);
         let views = &self.budget.views;
         if views.waiting() > 0 || views.is_full() || !self.reservation.try_grow(more) {
             return false;
@@ -578,6 +584,7 @@ impl<E: Encoder> Job<E> {
             let pinned = tables.map(|(_, bytes)| bytes).sum();
             return Ok(Some(Progress::MustQueue { pinned }));
         }
+        reached!("member.download.keeps_view", reading.response.is_some());
         self.phase = Phase::Send;
         if E::MEASURES {
             reading.parts.iter().for_each(|part| self.encoder.measure(part));
@@ -592,19 +599,25 @@ impl<E: Encoder> Job<E> {
 
     /// Returns whether all parts are measured.
     fn measure(&mut self) -> Result<bool, ListError> {
+        let limits = self.reading.budget.limits;
         let (reading, mut bytes, began) = (&mut self.reading, 0, Instant::now());
         while let Phase::Measure(ahead) = &mut self.phase {
-            if bytes >= STEP_BYTES || began.elapsed() >= STEP_TIME {
+            if bytes >= limits.step_bytes || began.elapsed() >= STEP_TIME {
                 return Ok(false);
             }
             // The buffered parts may fill the batch's share of the reservation. The share for encoding is unused yet.
-            let room = reading.room().saturating_sub(ahead.memory()).max(MIN_BATCH);
+            let room = reading
+                .room()
+                .saturating_sub(ahead.memory())
+                .max(limits.min_batch);
             match ahead.next_part(reading.limits(room))? {
                 Some(part) => {
                     bytes += part.memory();
                     self.encoder.measure(&part);
                     let held = reading.held() + ahead.memory();
-                    reading.reservation.resize(reading.base + held.max(MIN_BATCH));
+                    reading
+                        .reservation
+                        .resize(reading.base + held.max(limits.min_batch));
                 }
                 None => self.phase = Phase::Send,
             }
@@ -615,7 +628,8 @@ impl<E: Encoder> Job<E> {
 
     /// Fills the channel.
     fn send(&mut self) -> Result<(), ListError> {
-        let (sender, until) = (self.sender.clone(), self.sent + STEP_BYTES);
+        let limits = self.reading.budget.limits;
+        let (sender, until) = (self.sender.clone(), self.sent + limits.step_bytes);
         while !self.is_done()
             && self.sent < until
             && let Ok(slot) = sender.try_reserve()
@@ -623,10 +637,10 @@ impl<E: Encoder> Job<E> {
             if self.unsent.is_empty() {
                 self.unsent = self.encode()?;
             }
-            let length = if self.unsent.len() < 2 * CHUNK {
+            let length = if self.unsent.len() < 2 * limits.chunk_bytes {
                 self.unsent.len()
             } else {
-                CHUNK
+                limits.chunk_bytes
             };
             self.sent += length;
             slot.send(Ok(self.unsent.split_to(length)));
@@ -638,9 +652,10 @@ impl<E: Encoder> Job<E> {
 
     /// Encodes a chunk, and the rest of its last key.
     fn encode(&mut self) -> Result<Bytes, ListError> {
+        let limits = self.reading.budget.limits;
         let reading = &mut self.reading;
-        let mut out = Vec::with_capacity(reading.buffered.min(CHUNK + CHUNK / 8));
-        while out.len() < CHUNK {
+        let mut out = Vec::with_capacity(reading.buffered.min(limits.chunk_bytes + limits.chunk_bytes / 8));
+        while out.len() < limits.chunk_bytes {
             match reading.parts.front_mut() {
                 Some(Part::Keys(kvs)) if !kvs.is_empty() => {
                     let kv = kvs.pop_front().expect("not empty");
