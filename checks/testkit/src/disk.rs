@@ -317,6 +317,14 @@ impl MemDisk {
         self.crash(&mut |last| random.below(last as u64 + 1) as usize)
     }
 
+    /// Like [`after_random_crash`](MemDisk::after_random_crash), with only the file that durably has this name.
+    pub fn file_after_random_crash(&self, name: &str, seed: u64) -> MemDisk {
+        let (state, mut random) = (self.state(), Random(seed));
+        let inode = &state.inodes[state.durable_names[name]];
+        let bytes = inode.after_crash(&mut |last| random.below(last as u64 + 1) as usize);
+        MemDisk::of(&BTreeMap::from([(name.to_owned(), bytes)]))
+    }
+
     /// `choose` gets the number of the latest version of a length, sector or name, and returns the number of
     /// the one that survives. Version 0 is the synced one.
     fn crash(&self, choose: &mut dyn FnMut(usize) -> usize) -> MemDisk {

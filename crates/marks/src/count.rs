@@ -1,5 +1,5 @@
 //! The counters. Each thread has its own, so that tests in parallel do not count for each other. Only the
-//! numbers of the marks are global.
+//! numbers of the marks and the [observer](observe) are global.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -8,6 +8,7 @@ use std::sync::{Mutex, OnceLock};
 use crate::record;
 
 static NAMES: Mutex<Vec<&'static str>> = Mutex::new(Vec::new());
+static OBSERVER: OnceLock<fn(&'static str)> = OnceLock::new();
 
 thread_local! {
     static COUNTS: RefCell<Counts> = const { RefCell::new(Counts(Vec::new())) };
@@ -34,6 +35,9 @@ impl Site {
 
     /// Counts one more hit for this thread.
     pub fn hit(&self) {
+        if let Some(observer) = OBSERVER.get() {
+            observer(self.name);
+        }
         let number = *self.number.get_or_init(|| {
             let mut names = NAMES.lock().expect("nothing panics while it holds the names");
             names.push(self.name);
@@ -63,6 +67,14 @@ impl Counts {
         }
         counts
     }
+}
+
+/// Makes every thread call `observer` at each mark that it reaches, for a test that has its process to itself.
+///
+/// # Panics
+/// If the process has an observer already.
+pub fn observe(observer: fn(&'static str)) {
+    OBSERVER.set(observer).expect("a process has one observer");
 }
 
 /// How often this thread has reached the mark `name` since it began, or since [`take`].

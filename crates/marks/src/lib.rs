@@ -20,7 +20,7 @@ mod record;
 pub mod sources;
 
 #[cfg(feature = "count")]
-pub use count::{Site, hits, take};
+pub use count::{Site, hits, observe, take};
 
 /// Counts each time that this line runs. With a condition, it counts only when the condition holds. Names are
 /// literals, unique in the workspace, and begin with the crate's name: `reached!("wal.torn.cut")`,
