@@ -14,6 +14,8 @@ mod witness;
 
 use std::time::Duration;
 
+use quorate_base::Shrink;
+
 pub use case::{Case, Fault, Target};
 pub use operator::Remedy;
 
@@ -32,6 +34,15 @@ const MAX_REMEDIES: usize = 10;
 
 /// Runs a case. The result has the remedies that were needed.
 pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
+    run_with(case, seed, Shrink::default())
+}
+
+/// Like [`run`], with tiny caches, buffers and thresholds that the seed chooses.
+pub fn run_tiny(case: Case, seed: u64) -> Run<Vec<Remedy>> {
+    run_with(case, seed, Shrink::by(seed))
+}
+
+fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
     World::run(seed, async |world| {
         let witness = case.has_witness().then(|| Access(world.bucket()));
         let flags = Flags {
@@ -42,6 +53,7 @@ pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
                 CURRENT_LEVEL
             },
             has_short_log: world.rng().chance(700_000),
+            shrink,
             voters: case.voters,
             witness,
             ..Flags::default()

@@ -52,6 +52,14 @@ mod servers {
     }
 
     #[test]
+    fn pairs_of_faults_with_tiny_limits() {
+        for seed in Seeds::new(4, 0).all() {
+            println!("cargo run -p quorate-member-sim -- tiny {seed} 1");
+            passed(server::run_tiny(Case::of(seed), seed), Case::of(seed), seed);
+        }
+    }
+
+    #[test]
     fn one_seed_gives_one_run() {
         for seed in Seeds::new(0, short_or_full(2, 20)).all() {
             let [first, second, other] = [seed, seed, !seed].map(|world| server::run(Case::of(seed), world));

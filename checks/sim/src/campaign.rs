@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
+use quorate_base::Shrink;
 use quorate_kv::Command;
 use quorate_node::session::Answer;
 
@@ -36,6 +37,8 @@ pub struct Campaign {
     pub zookeeper: bool,
     /// Stores are damaged, and rebuilt from a peer.
     pub repairs: bool,
+    /// The seed also chooses [`Params::shrink`].
+    pub tiny: bool,
 }
 
 /// The kind of a client's request.
@@ -186,20 +189,27 @@ fn ended(call: &Call) -> Ended {
 impl Campaign {
     /// The parameters of a seed.
     pub fn params(&self, seed: u64) -> Params {
-        if self.repairs {
+        let mut params = if self.repairs {
             crate::repairs::draw(seed)
         } else if self.zookeeper {
             zookeeper::draw(seed)
         } else {
             Params::draw(seed)
+        };
+        if self.tiny {
+            params.shrink = Shrink::by(seed);
         }
+        params
     }
 
     /// The command that runs a seed again and draws a picture of it.
     pub fn replay(&self, seed: u64) -> String {
         let workload = if self.zookeeper { " --zookeeper" } else { "" };
         let workload = if self.repairs { " --repairs" } else { workload };
-        format!("cargo run --release -p quorate-sim --{workload} --seed {seed} --trace seed-{seed}.html")
+        let tiny = if self.tiny { " --tiny" } else { "" };
+        format!(
+            "cargo run --release -p quorate-sim --{workload}{tiny} --seed {seed} --trace seed-{seed}.html"
+        )
     }
 
     /// Runs the campaign. It calls `on_end` after every seed, with the seed, its failure if it failed, and
@@ -279,6 +289,7 @@ mod tests {
             twice: false,
             zookeeper: false,
             repairs: false,
+            tiny: false,
         }
     }
 

@@ -342,6 +342,7 @@ impl Host {
     }
 
     fn node_config(&self, params: &Params, nonce: u64) -> NodeConfig {
+        let (usual, shrink) = (NodeConfig::new(self.member, nonce, nonce), params.shrink);
         NodeConfig {
             heartbeat: params.heartbeat,
             election: params.election,
@@ -363,7 +364,9 @@ impl Host {
             keep_bytes: params.keep_bytes,
             lag_bytes: 4 * params.keep_bytes,
             chunk_bytes: params.chunk_bytes,
-            ..NodeConfig::new(self.member, nonce, nonce)
+            chunk_window: shrink.limit("node.chunk_window", usual.chunk_window, 1..=8),
+            hold_bytes: shrink.limit("node.hold", usual.hold_bytes, 16 << 10..=1 << 20),
+            ..usual
         }
     }
 
@@ -415,17 +418,20 @@ fn wal_options(params: &Params, id: NodeId) -> Options {
 
 /// The settings of a store.
 pub fn kv_options(params: &Params) -> quorate_kv::Options {
+    let Params {
+        flush_bytes, shrink, ..
+    } = *params;
     quorate_kv::Options {
-        flush_bytes: params.flush_bytes,
-        log_bytes: params.flush_bytes,
-        backlog_bytes: params.flush_bytes * 8,
-        cache_bytes: 64 << 10,
-        recent_bytes: params.flush_bytes,
+        flush_bytes,
+        log_bytes: shrink.limit("store.log", flush_bytes, 1 << 10..=128 << 10),
+        backlog_bytes: flush_bytes * shrink.limit("store.backlog", 8, 2..=8),
+        cache_bytes: shrink.limit("store.cache", 64 << 10, 4 << 10..=64 << 10),
+        recent_bytes: shrink.limit("store.recent", flush_bytes, 128..=16 << 10),
         recent_share: 1,
         recent_from: 0,
-        compact_chunk: 50,
-        event_bytes: 1 << 20,
-        slack_bytes: params.flush_bytes as u64 * 64,
+        compact_chunk: shrink.limit("store.compact_chunk", 50, 2..=50),
+        event_bytes: shrink.limit("store.events", 1 << 20, 256..=64 << 10),
+        slack_bytes: flush_bytes as u64 * shrink.limit("store.slack", 64, 8..=64),
     }
 }
 

@@ -2,6 +2,7 @@
 //! disks, and the planned faults (see [`plan`](crate::plan)). The parameters are drawn before the run begins,
 //! so they describe the whole run.
 
+use quorate_base::Shrink;
 use quorate_kv::watch::HubOptions;
 use quorate_node::handshake::FEATURE_LEVEL;
 use quorate_raft::Priority;
@@ -63,6 +64,8 @@ pub struct Params {
     pub max_held: usize,
     /// Bytes in memory at which the store is flushed.
     pub flush_bytes: usize,
+    /// Lowers the limits that are otherwise the same for all seeds.
+    pub shrink: Shrink,
     /// Number of clients.
     pub clients: u64,
     /// Longest pause of a client between requests.
@@ -143,6 +146,7 @@ impl Params {
             max_uncommitted: rng.log_within(8 << 10..256 << 10),
             max_held: rng.log_within(1..64) as usize,
             flush_bytes: rng.log_within(4 << 10..128 << 10) as usize,
+            shrink: Shrink::default(),
             clients: rng.within(3..9),
             think: rng.log_within(78 * MS..350 * MS),
             keys: rng.log_within(2..64),

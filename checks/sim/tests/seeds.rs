@@ -40,6 +40,7 @@ fn campaign(first: u64, seeds: u64) -> Campaign {
         twice: false,
         zookeeper: false,
         repairs: false,
+        tiny: false,
     }
 }
 
@@ -165,4 +166,16 @@ fn a_seed_is_one_run_to_the_last_event() {
         "replay: QUORATE_SEED={} cargo test -p quorate-sim --test seeds a_seed_is_one_run",
         first_seed()
     );
+}
+
+#[test]
+fn tiny_limits_break_no_invariant() {
+    let tiny = Campaign {
+        tiny: true,
+        ..campaign(first_seed(), short_or_full(2, 30))
+    };
+    let tally = tiny.run(|_| Ok(()), |_, _, _| {});
+    if let Some((seed, failure)) = tally.failed.first_key_value() {
+        panic!("{failure}\n{}", tiny.replay(*seed));
+    }
 }

@@ -47,6 +47,7 @@ fn campaign(seeds: u64) -> Campaign {
         twice: false,
         zookeeper: true,
         repairs: false,
+        tiny: false,
     }
 }
 

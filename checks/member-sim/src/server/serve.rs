@@ -8,6 +8,7 @@ use std::sync::{Arc, Mutex};
 use quorate::recover::Recovery;
 use quorate::rejoin::{Admission, Rejoin, RejoinError};
 use quorate::{Config, Fatal, JoinError, Joined, Member, NodeId, StartError, Transport};
+use quorate_base::Shrink;
 use quorate_replica::{MemoryLimit, Options, Replica, files, ids, peer_url, recover};
 use tokio::sync::Notify;
 
@@ -33,6 +34,8 @@ pub struct Flags {
     pub features: u32,
     /// It keeps so few entries that a lagging member needs a snapshot.
     pub has_short_log: bool,
+    /// Lowers its caches, buffers and thresholds.
+    pub shrink: Shrink,
     /// The number of members that found the cluster.
     pub voters: usize,
     /// The store of `--initial-witness`.
@@ -50,6 +53,7 @@ impl Default for Flags {
             recover_from: None,
             features: super::CURRENT_LEVEL,
             has_short_log: false,
+            shrink: Shrink::default(),
             voters: super::cluster::VOTERS,
             witness: None,
         }
@@ -110,6 +114,7 @@ impl Flags {
     fn options(&self) -> Options {
         let mut options = Options::default();
         options.memory_limit = Some(MemoryLimit::MIN);
+        options.shrink = self.shrink;
         options.log_retention = self.has_short_log.then_some((4, 1 << 10));
         if let Some(access) = &self.witness {
             options.witness_store = Some(Arc::new(access.clone()));

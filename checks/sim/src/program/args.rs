@@ -9,8 +9,8 @@ pub const HELP: &str = "\
 Simulates whole clusters under faults, one seed after the other, and checks every step.
 
 usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twice] [--json FILE]
-                   [--matrix LEAST] [--zookeeper | --repairs]
-       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper | --repairs]
+                   [--matrix LEAST] [--zookeeper | --repairs] [--tiny]
+       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper | --repairs] [--tiny]
        quorate-sim --groups [--seeds N] [--seed S] [--threads T] [--twice | --trace]
        quorate-sim --rejoin [--seeds N] [--seed S]
 
@@ -18,6 +18,7 @@ usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twic
   --rejoin        simulate members that lose their data and rejoin under new IDs
   --zookeeper     replace most etcd clients with ZooKeeper clients, and add Consul clients in odd seeds
   --repairs       damage stores, which are then rebuilt from a peer
+  --tiny          let the seed also shrink the limits that are otherwise fixed, such as the store's cache
   --seeds N       run N seeds (default 100, or 1 with --seed)
   --seed S        begin with seed S (default 0)
   --operations N  run seeds until clients have done N operations
@@ -85,6 +86,7 @@ struct Given {
     rejoin: bool,
     zookeeper: bool,
     repairs: bool,
+    tiny: bool,
     twice: bool,
     lying_disks: bool,
     matrix: Option<u64>,
@@ -112,6 +114,7 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Wanted, String> {
             "--rejoin" => given.rejoin = true,
             "--zookeeper" => given.zookeeper = true,
             "--repairs" => given.repairs = true,
+            "--tiny" => given.tiny = true,
             "--twice" => given.twice = true,
             "--trace" => given.trace = Some(args.next_if(|next| !next.starts_with('-')).map(PathBuf::from)),
             other => return Err(format!("unknown argument {other:?}")),
@@ -147,6 +150,9 @@ impl Given {
         if self.repairs && (self.groups || self.zookeeper) {
             return Err("--repairs goes with neither --groups nor --zookeeper".to_owned());
         }
+        if self.tiny && (self.groups || self.rejoin) {
+            return Err("--tiny goes with neither --groups nor --rejoin".to_owned());
+        }
         if self.groups && (has_report || self.operations.is_some() || self.lying_disks || self.zookeeper) {
             return Err("--groups takes only --seeds, --seed, --threads, --twice and --trace".to_owned());
         }
@@ -163,6 +169,7 @@ impl Given {
             twice: self.twice,
             zookeeper: self.zookeeper,
             repairs: self.repairs,
+            tiny: self.tiny,
         };
         let show = match self.trace {
             None => Show::Sum,
@@ -220,6 +227,7 @@ mod tests {
             "--groups --operations 5",
             "--groups --seed 1 --trace a.html",
             "--groups --zookeeper",
+            "--groups --tiny",
             "--rejoin --twice",
             "-x",
         ] {

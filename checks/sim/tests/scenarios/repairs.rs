@@ -293,6 +293,7 @@ fn run_campaign(seeds: std::ops::Range<u64>) -> Tally {
         twice: false,
         zookeeper: false,
         repairs: true,
+        tiny: false,
     };
     let tally = campaign.run(|_| Ok(()), |_, _, _| {});
     let describe =
