@@ -190,7 +190,9 @@ impl Client {
             count(&format!("stress.{name}"));
             return true;
         };
-        let is_answer = status.message().starts_with("etcdserver:");
+        // A read of a closed store gets "server stopped", which only a shutdown explains.
+        let is_answer =
+            status.message().starts_with("etcdserver:") && !status.message().ends_with("server stopped");
         if is_answer
             && (status.code() == Code::Unavailable || status.message().ends_with("too many requests"))
         {
