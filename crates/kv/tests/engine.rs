@@ -243,3 +243,20 @@ fn a_read_of_a_closed_store_is_not_damage() {
         assert!(quorate_base::Damage::of(&error).is_none(), "{error}");
     }
 }
+
+#[test]
+fn a_panic_in_the_flush_of_an_intact_store_is_not_damage() {
+    let mut store = Store::new();
+    store.put(1);
+    store.on_call(|call| {
+        if call == Call::Sync {
+            panic!("a bug")
+        } else {
+            Ok(())
+        }
+    });
+    assert!(thread::spawn(store.kv.job(true).unwrap()).join().is_err());
+    store.on_call(|_| Ok(()));
+    drop(store.kv);
+    Kv::open_verified(store.disk.shared(), options()).unwrap();
+}

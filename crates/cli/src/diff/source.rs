@@ -282,7 +282,7 @@ fn replace_store(store: &Path, log: Option<Log>, scratch: &Path, findings: &mut 
             let unconfirmed = loss
                 .unconfirmed
                 .iter()
-                .map(|key| format!("any later change of {}", readable(key)));
+                .map(|key| format!("any deletion of {}", readable(key)));
             findings.unread.extend(keys.chain(unconfirmed));
             for (after, before) in &loss.uncertain {
                 let after = after.as_ref().map_or("the first key".into(), |key| readable(key));

@@ -63,10 +63,7 @@ pub(super) fn describe(report: &Report, loss: &StoreLoss, line: &mut impl FnMut(
         );
     }
     if !loss.unconfirmed.is_empty() {
-        line(
-            "Warning:",
-            "these keys may be outdated, or back after their deletion:",
-        );
+        line("Warning:", "these keys may be back after their deletion:");
         loss.unconfirmed
             .iter()
             .for_each(|key| line("", &output::readable(key)));

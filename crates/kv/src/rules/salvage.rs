@@ -43,8 +43,7 @@ pub struct StoreLoss {
     /// Where the index is unreadable too: between these keys, or an end of the key space. A key there may be
     /// missing, may have an earlier value, or may be back after its deletion.
     pub uncertain: Vec<(Option<Bytes>, Option<Bytes>)>,
-    /// Keys that the index contradicts, in order. Each gets its last readable change, so it may have an earlier value,
-    /// or be back after its deletion.
+    /// Keys that the index lacks, in order. They are kept, but may be back after their deletion.
     pub unconfirmed: Vec<Bytes>,
     /// Some leases are unreadable. Those without keys are gone.
     pub leases: bool,
@@ -165,8 +164,7 @@ impl StoreSalvage {
         if loss.history {
             (salvage.contents.compacted, loss.uncertain) = (meta.revision, unknown);
         }
-        let is_all_uncertain = loss.uncertain == [(None, None)];
-        unindexed.retain(|_, may_be_deleted| !is_all_uncertain && (*may_be_deleted || loss.history));
+        unindexed.retain(|_, may_be_deleted| *may_be_deleted && !loss.history);
         loss.unconfirmed = unindexed.into_keys().collect();
         leased.retain(|key, _| !salvage.omitted.contains(key));
         salvage.read_leases(file, leased.into_values().collect())?;
@@ -260,8 +258,8 @@ impl StoreSalvage {
                 }
             }
         }
-        // Rows are missing where the index seems intact, so it cannot say which keys existed.
-        if rows < file.pages.row_count(Keys::TABLE) && (unknown.is_empty() || !unindexed.is_empty()) {
+        // Rows are outdated or missing where the index seems intact, so it cannot vouch for any key.
+        if !unindexed.is_empty() || unknown.is_empty() && rows < file.pages.row_count(Keys::TABLE) {
             unknown = vec![(None, None)];
         }
         self.loss.keys.sort();

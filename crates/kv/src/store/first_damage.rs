@@ -65,7 +65,7 @@ impl FirstDamage {
 
     /// Replaces an error by the damage behind it. After damage, redb only reports that an earlier operation failed.
     #[cold]
-    fn explain(&self, error: io::Error) -> io::Error {
+    pub(crate) fn explain(&self, error: io::Error) -> io::Error {
         use redb::Error::{
             Corrupted, LockPoisoned, TableDoesNotExist, TableIsMultimap, TableTypeMismatch,
             TypeDefinitionChanged,

@@ -3,20 +3,24 @@
 //! so `apply` does not wait for it.
 
 use std::io;
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
 use quorate_base::Index;
 
+use crate::error::Damage;
 use crate::options::Options;
 use crate::store::backend::Backend;
+use crate::store::checked::damage_error;
 use crate::store::compaction::compact;
 use crate::store::file::{Engine, File, begin, commit};
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
 use crate::store::reserve::Reserve;
 use crate::store::rewrite::{self, Rewrite, SharedRewrite};
+use crate::store::scrub::{ScrubPosition, Scrubber};
 use crate::store::table::Table;
 use crate::store::table_writer::TableWriter;
 use crate::store::view::View;
@@ -174,8 +178,26 @@ impl Flush {
     /// Runs the job. A full disk is no error. Any other failure is final.
     pub(crate) fn run(self) -> io::Result<()> {
         let mut on_disk = self.shared.writing();
-        let result = self.backend.damage().guard(|| self.try_run(&mut on_disk));
-        result.inspect_err(|_| *on_disk = None)
+        let result = catch_unwind(AssertUnwindSafe(|| self.try_run(&mut on_disk)));
+        let result = result.unwrap_or_else(|panic| {
+            Err(self
+                .find_damage(on_disk.take())
+                .unwrap_or_else(|| resume_unwind(panic)))
+        });
+        result.map_err(|error| {
+            *on_disk = None;
+            self.backend.damage().explain(error)
+        })
+    }
+
+    /// Scrubs the file after a panic. If it is intact, the cause is a bug, which a repair must not hide.
+    fn find_damage(&self, on_disk: Option<Flushed>) -> Option<io::Error> {
+        let (disk, shared) = (self.disk.inner(), self.shared.clone());
+        let replaced = self.shared.replaced();
+        let on_disk = on_disk.filter(|_| !*replaced)?;
+        let scrubbed = Scrubber { disk, shared }.verify(&on_disk, &ScrubPosition::default(), &mut |_| false);
+        let Damage { bytes, why, .. } = scrubbed.err()?.downcast().ok()?;
+        Some(damage_error(self.backend.damage().record_at(bytes, why)))
     }
 
     fn try_run(&self, state_on_disk: &mut Option<Flushed>) -> io::Result<()> {

@@ -1,5 +1,5 @@
 //! Reads the last commit of a store's file without redb, for scrubs and salvages. All knowledge of redb's file format
-//! (version 3, in its `docs/design.md`) is in this module.
+//! (version 3, as its design document describes it) is in this module.
 //!
 //! redb trusts its pages: it panics on a malformed one, and takes the rows of a misplaced one as they are. This
 //! verifies each page that it reads, reports a bad one as damage, and can continue after it. The file must not change
@@ -280,14 +280,17 @@ impl Pages {
             return Err(self.inconsistent("a page lies beyond the end of the file"));
         }
         let bytes = self.read_blocks(&blocks)?;
-        // Keys of a fixed width are numbers that do not sort like their bytes.
+        // Keys of a fixed width are numbers that do not sort like their bytes. There, the checksums rule out a cycle.
         let is_ordered = widths[0].is_none();
         let why = match Node::parse(bytes, widths) {
             None => "malformed page",
             Some(node) if is_ordered && !(node.is_sorted() && subtree.admits(&node)) => {
                 "the page's keys do not belong there"
             }
-            Some(node) if self.checks == Checks::All && node.checksum() != subtree.link.checksum => {
+            Some(node)
+                if (self.checks == Checks::All || !is_ordered)
+                    && node.checksum() != subtree.link.checksum =>
+            {
                 "the page is not the one that its parent expects"
             }
             Some(_) if self.free.overlaps(blocks.clone()) => "the page is in use, but counts as free",

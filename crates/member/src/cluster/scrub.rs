@@ -191,8 +191,11 @@ async fn in_background(cluster: &Cluster) {
         tracing::info!("verifying the store once, because an earlier version may have damaged it");
         if let Err(error) = Pass::new(cluster, Duration::ZERO).run(None).await {
             tracing::warn!(%error, "the scrub was interrupted");
-            sleep(POLL_INTERVAL).await;
+        } else if history.read(|saved| saved.structure_verified || saved.damage.is_some()) {
+            break;
         }
+        // After a repair, the new store is verified.
+        sleep(POLL_INTERVAL).await;
     }
     while let Some(interval) = cluster.options.repair.scrub_interval {
         cluster.serving().await;
@@ -254,7 +257,7 @@ impl<'a> Pass<'a> {
         result.damage = self.damage;
         let known = history.update(|saved| {
             result.bytes = saved.scrub_bytes;
-            saved.structure_verified |= is_whole;
+            saved.structure_verified |= is_whole && result.damage.is_empty();
             (saved.scrub_position, saved.scrub_completed) = (None, Some(now_millis()));
             std::mem::replace(&mut saved.damage, unrepaired.clone())
         });
@@ -363,12 +366,13 @@ impl<'a> Pass<'a> {
     }
 }
 
-/// One step of the store. It reads for at least as long as it took to begin, so that it gets ahead on any disk.
+/// One step of the store. It reads for longer if it took long to begin, so that it gets ahead on any disk.
 fn step(scrubber: &Scrubber, from: &ScrubPosition, max_bytes: u64) -> io::Result<Option<ScrubStep>> {
     let (called, mut deadline) = (Instant::now(), None);
     scrubber.step(from, |bytes| {
         let now = Instant::now();
-        bytes >= max_bytes || now >= *deadline.get_or_insert(now + STEP_TIME.max(now - called))
+        bytes >= max_bytes
+            || now >= *deadline.get_or_insert(now + (now - called).clamp(STEP_TIME, STEP_TIME * 4))
     })
 }
 

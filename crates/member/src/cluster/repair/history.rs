@@ -39,8 +39,8 @@ pub(crate) struct Saved {
     /// The bytes that it has verified.
     pub scrub_bytes: u64,
     pub scrub_completed: Option<Millis>,
-    /// Versions 0.2.0 and 0.3.0, which could damage a store under valid checksums, have not run since the last whole
-    /// scrub. They drop this field when they write the file.
+    /// Versions 0.2.0 and 0.3.0, which could damage a store under valid checksums, have not run since a whole scrub
+    /// found nothing. They drop this field when they write the file.
     pub structure_verified: bool,
     /// The last start has left that scrub to the background.
     pub verification_deferred: bool,
