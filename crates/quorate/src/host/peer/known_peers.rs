@@ -111,7 +111,8 @@ impl KnownPeersFile {
             state.urgent
         };
         self.save(wait_for).await.map_err(|error| {
-            tracing::error!(%error, "cannot record a peer's identity");
+            // This also happens during a clean shutdown. A failed write stops the node with its own error.
+            tracing::warn!(%error, "cannot record a peer's identity");
             Refusal::NotRecorded
         })
     }

@@ -92,10 +92,9 @@ impl Contents {
         })
     }
 
-    /// Why others refuse this certificate, or soon will. It is checked as a server's if it `serves`, else as
+    /// Why others refuse this certificate. It is checked as a server's if it `serves`, else as
     /// a client's.
     pub fn problem(&self, now: SystemTime, serves: bool) -> Option<String> {
-        let days = |span: Duration| span.as_secs().div_ceil(DAY.as_secs());
         if let Ok(since) = now.duration_since(self.not_after) {
             return Some(format!("it expired {} days ago: renew it", days(since)));
         }
@@ -126,9 +125,18 @@ impl Contents {
                     .to_owned(),
             );
         }
-        let left = self.not_after.duration_since(now).unwrap_or_default();
-        (left < 30 * DAY).then(|| format!("it expires in {} days: renew it", days(left)))
+        None
     }
+
+    /// The days until it expires, if it should be renewed now.
+    pub fn last_days(&self, now: SystemTime) -> Option<u64> {
+        let left = self.not_after.duration_since(now).ok()?;
+        (left < 30 * DAY).then(|| days(left))
+    }
+}
+
+fn days(span: Duration) -> u64 {
+    span.as_secs().div_ceil(DAY.as_secs())
 }
 
 /// The index of the certificate that issued `cert`. `others` must not contain `cert`, which may be

@@ -355,9 +355,14 @@ fn unusable(error: Error) -> TlsError {
 /// Logs what is wrong with this side's certificate. Returns when it expires.
 fn check(own: &CertifiedKey, file: Option<&(PathBuf, PathBuf)>, serves: bool) -> Option<SystemTime> {
     let contents = Contents::of(own.cert.first()?)?;
-    if let Some(why) = contents.problem(SystemTime::now(), serves) {
-        let file = file.map(|(cert, _)| cert.display().to_string());
+    let (file, now) = (
+        file.map(|(cert, _)| cert.display().to_string()),
+        SystemTime::now(),
+    );
+    if let Some(why) = contents.problem(now, serves) {
         tracing::error!(file, "other hosts will reject this certificate: {why}");
+    } else if let Some(days) = contents.last_days(now) {
+        tracing::warn!(file, "this certificate expires in {days} days: renew it");
     }
     Some(contents.not_after)
 }
