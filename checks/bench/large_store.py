@@ -202,8 +202,8 @@ class Store:
             with self.step("scrub and comparison"):
                 run.command(run.client(leader, "scrub"))
         if run.is_quorate and self.last is not leader:
-            self.repair("repair", lambda directory: (directory / "store").unlink())
-            self.repair("rejoin", shutil.rmtree)
+            self.repair("repair", "corrupt-store", lambda directory: (directory / "store").unlink())
+            self.repair("rejoin", "lost-data", shutil.rmtree)
         self.back_up()
         with self.step("delete of half the pods"):
             end = self.pod(0.5)
@@ -241,8 +241,9 @@ class Store:
         call(leader, "cluster/member/remove", ID=added["member"]["ID"])
         shutil.rmtree(learner.place.data_dir)
 
-    def repair(self, name: str, damage: Callable[[Path], None]) -> None:
+    def repair(self, name: str, fault: str, damage: Callable[[Path], None]) -> None:
         self.last.kill()
+        self.last.judge.explain(fault)
         damage(Path(self.last.place.data_dir))
         os.sync()
         members = self.cluster.others(self.last)
@@ -250,6 +251,7 @@ class Store:
             self.last.start()
             members.append(self.last)
             self.serves(self.last)
+        self.last.judge.recovered()
 
     def back_up(self) -> None:
         with tempfile.TemporaryDirectory() as directory:

@@ -83,7 +83,7 @@ class Training(Cluster):
 
     def __init__(self, binary: Path, directory: str, secure: bool) -> None:
         self.binary = binary
-        flags = ["--log-level=error", f"--client-threads={4 if secure else 1}"]
+        flags = [f"--client-threads={4 if secure else 1}"]
         super().__init__("training", [str(binary), "serve"], secure, flags, dir=directory)
         self.ports = {"client": [int(url.rpartition(":")[2]) for url in self.endpoints], "consul": free_ports(3), "zookeeper": free_ports(3)}
         if not secure:

@@ -4,7 +4,8 @@
         print(cluster.endpoints)
         cluster.restart(0)
 
-A check that needs a single server, or starts its servers in an unusual way, uses `Member` directly.
+A check that needs a single server, or starts its servers in an unusual way, uses `Member` directly. Each member of Quorate has a `Judge`,
+so a check that injects a fault declares it first: `member.judge.explain("full-disk")`.
 """
 
 from checks.harness.cluster import Cluster

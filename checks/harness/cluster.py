@@ -12,6 +12,7 @@ from contextlib import ExitStack, suppress
 from typing import Self
 
 from checks.harness.certificates import Authority
+from checks.harness.judge import verdict
 from checks.harness.member import Member, Place, environment, member_flags, on_loopback
 from checks.harness.waiting import Failed, wait_for
 
@@ -100,8 +101,10 @@ class Cluster:
             raise
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, failure: object, *_: object) -> None:
         self.close()
+        if not failure:
+            verdict(*(member.judge for member in self.members))
 
     def prepare(self, member: Member) -> None:
         """Runs before a member's first start. A subclass may restore its data directory here."""

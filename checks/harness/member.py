@@ -1,12 +1,14 @@
 """One server process: its addresses, its flags, its log, and how it is started and stopped."""
 
 import os
+import signal
 import subprocess
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
 
+from checks.harness.judge import Judge, verdict
 from checks.harness.ports import free_port
 from checks.harness.waiting import Failed, Timeout, wait_for
 
@@ -75,6 +77,7 @@ class Member:
         self.killed = False
         # Whether it is being removed from the cluster, and so may exit by itself.
         self.leaves = False
+        self.judge = Judge(self.log)
 
     @classmethod
     def alone(cls, server: Sequence[str], place: Place, *flags: str) -> Self:
@@ -85,8 +88,18 @@ class Member:
         self.start()
         return self
 
-    def __exit__(self, *_: object) -> None:
+    def __exit__(self, failure: object, *_: object) -> None:
         self.kill()
+        if not failure:
+            verdict(self.judge)
+
+    def is_quorate(self) -> bool:
+        """It may run under a tracer, or through a link with etcd's name."""
+        return bool({"serve", "migrate"} & set(self.command)) or Path(self.command[0]).resolve().name.startswith("quorate")
+
+    def expect_removal(self) -> None:
+        self.leaves = True
+        self.judge.explain("removed")
 
     def set_flag(self, flag: str, value: str | None) -> None:
         """Replaces a flag for the next start. None removes it."""
@@ -102,9 +115,14 @@ class Member:
     def start(self) -> None:
         """Does not wait until it serves."""
         self.killed = False
+        self.judge.catch_up()
         with open(self.log, "a") as log:
             self.began_at = log.tell()
             self.process = subprocess.Popen([*self.place.prefix, *self.command], stdout=log, stderr=log, **self.options)
+        if self.is_quorate():
+            self.judge.follow(self.process, self.log, self.began_at)
+            if any(word in ("--log-level=warn", "--log-level=error") or word.startswith("--log-outputs") for word in self.command):
+                self.judge.observe("its flags hide repairs from the judge")
 
     def wait_until(self, what: str, is_met: Callable[[], object], seconds: float | None = None) -> None:
         """Polls through connection errors. Fails with the log if the process exits or the time is over."""
@@ -125,6 +143,7 @@ class Member:
             raise Failed(f"{failure}: {self.log_text(self.began_at)[-2000:]}") from None
 
     def signal(self, number: int) -> None:
+        self.judge.signalled(number)
         self.process.send_signal(number)
 
     def running(self) -> bool:
@@ -134,13 +153,14 @@ class Member:
         """Sends SIGKILL, and waits for the exit."""
         self.killed = True
         if self.running():
-            self.process.kill()
+            self.signal(signal.SIGKILL)
             self.process.wait()
+        self.judge.catch_up()
 
     def shut_down(self, seconds: float | None = None) -> int:
         """Sends SIGTERM, and returns the exit code."""
         self.killed = True
-        self.process.terminate()
+        self.signal(signal.SIGTERM)
         return self.wait_for_end(seconds)
 
     def wait_for_end(self, seconds: float | None = None) -> int:
@@ -151,11 +171,10 @@ class Member:
             raise Failed(f"{self.name} still runs after {expired.timeout} s") from None
 
     def check(self) -> None:
-        """Fails if it has exited unexpectedly or has panicked."""
+        """Fails if it has exited unexpectedly, or has shown a symptom that no fault explains."""
         if not (self.running() or self.killed or self.was_removed() or self.found_nobody()):
             raise Failed(f"{self.name} has ended with {self.process.returncode}: {self.log_tail()}")
-        if "panicked at" in self.log_text():
-            raise Failed(f"{self.name} has panicked: {self.log}")
+        verdict(self.judge)
 
     def was_removed(self) -> bool:
         return self.leaves and self.ended_with(UNWELCOME, REMOVED)

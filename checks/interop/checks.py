@@ -333,6 +333,7 @@ def membership(s):
     s.next_endpoint()
     s.http("POST", "/v3/cluster/member/promote", {"ID": str(int(s.names["n4"], 16))},
            lambda answer: (answer["json"]["code"], answer["json"]["message"]) == (9, "etcdserver: can only promote a learner member"))
+    learner.expect_removal()
     s.step("etcdctl member remove", re.sub(" +", " ", s.normal(until(
         lambda: s.run_ctl(["member", "remove", s.names["n4"]]), lambda text: "unhealthy cluster" not in text))),
         "Member {n4} removed from cluster {cluster}")

@@ -112,9 +112,9 @@ def gateway(etcd: pathlib.Path, quorate: str, directory: pathlib.Path) -> int:
     try:
         said([quorate, "put", "a", "b", "--endpoints=127.0.0.1:23790"])
     finally:
-        for process in (member.process, passing):
-            process.kill()
-            process.wait()
+        member.kill()
+        passing.kill()
+        passing.wait()
     print("ok: a gateway finds the members")
     return 1
 

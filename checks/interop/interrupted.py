@@ -34,12 +34,14 @@ PATIENCE = 120
 
 
 @contextmanager
-def member(command: list[str], dir: str, *flags: str) -> Iterator[str]:
+def member(command: list[str], dir: str, *flags: str, faults: tuple[str, ...] = ()) -> Iterator[str]:
     """A cluster of one member on `dir`: its endpoint."""
     place = Place.local(dir)
     # A directory that was restored without flags has the default peer URL.
     place.listens, place.peer_url = place.peer_url, "http://localhost:2380"
-    with Member.alone(command, place, *flags) as server:
+    server = Member.alone(command, place, *flags)
+    server.judge.explain(*faults)
+    with server:
         server.wait_until("the first read", lambda: post(place.client_url, "kv/range", {"key": b64(b"a")}))
         yield place.client_url
         server.shut_down(PATIENCE)
@@ -107,7 +109,7 @@ class Interrupted:
         if " at call 1 of " in where or (os.path.exists(f"{dir}/identity") and not os.path.exists(f"{dir}/quorate-unfinished")):
             return
         try:
-            with member([self.quorate, "serve"], dir):
+            with member([self.quorate, "serve"], dir, faults=("refused-start",)):
                 self.failures.append(f"{where}: a server starts on the incomplete directory")
         except RuntimeError as error:
             if "incomplete restore" not in str(error):
@@ -178,7 +180,9 @@ class Moves:
 
     def attempt(self, where: str, fault: list[str]) -> bool:
         self.begin()
+        self.member.judge.explain(*(("full-disk", "disk-error") if "ENOSPC" in where else ("killed",)))
         first = self.start(*fault)
+        self.member.judge.recovered()
         self.every.check_refused(where, self.dir)
         if first and "ENOSPC" in where and not re.search("full|space", first):
             self.every.failures.append(f"{where}: {first}")

@@ -182,7 +182,7 @@ class New:
         self.members: list[Member] = []
         self.terminals: list[int] = []
 
-    def start(self, source: str | None = None, count: int | None = None) -> None:
+    def start(self, source: str | None = None, count: int | None = None, faults: tuple[str, ...] = ()) -> None:
         """Starts members until `count` or all run, each with a terminal of its own. `source` is used in place of the old cluster's addresses."""
         for (name, place), log in list(zip(self.peers, self.logs))[len(self.members) : count]:
             flags = member_flags(name, place, self.peers) + (self.old.tls_flags(name, place) if self.old.tls else [])
@@ -192,6 +192,7 @@ class New:
             # The checks must not find the messages of an earlier run.
             Path(log).unlink(missing_ok=True)
             self.members.append(Member(name, place, command, log, stdin=stdin, start_new_session=True, preexec_fn=take_terminal))
+            self.members[-1].judge.explain(*faults)
             self.members[-1].start()
             os.close(stdin)
 
@@ -417,6 +418,7 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
         new.members[0].signal(signal.SIGUSR1)
         if not gate.held.wait(PATIENCE):
             raise RuntimeError("writes are not paused")
+        new.members[0].judge.explain("aborted-migration")
         new.members[0].signal(number)
         gate.opened.set()
         new.members[0].wait_for_end(PATIENCE)
@@ -444,7 +446,7 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     subprocess.run([args.quorate, "alarm", "disarm", "--endpoints", old.endpoints[1]], check=True, capture_output=True)
     if not takes_writes(old.endpoints[1]):
         failures.append("way back: the old cluster takes no writes")
-    new.start()
+    new.start(faults=("refused-start",))
     code = new.members[0].wait_for_end(PATIENCE)
     if code != 1 or "earlier switch" not in open(new.logs[0]).read():
         failures.append(f"second run: it has used the old copy, or ended with code {code}")

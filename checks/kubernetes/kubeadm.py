@@ -7,6 +7,7 @@ import json
 import subprocess
 from pathlib import Path
 
+from checks.harness import Member, Place
 from checks.kubernetes.network import SERVICES, Sandbox, in_url
 from checks.kubernetes.release import Release
 from checks.kubernetes.support import require, run, wait_for
@@ -60,7 +61,8 @@ def kubeadm(release: Release) -> None:
     peer = f"https://{in_url(node.sandbox.address)}:2380"
     run(quorate, "import", "--from-etcd", old, "--data-dir", node.data, "--name", "node1", "--initial-cluster", f"node1={peer}")
     (node.directory / "etcd").symlink_to(quorate)
-    member = node.start(node.directory / "etcd", flags)
+    member = Member("node1", Place("", peer, str(node.data), node.enter), [f"{node.directory}/etcd", *flags], node.directory / "member.log")
+    member.start()
 
     node.kubectl("create", "configmap", "after")
     require(json.loads(node.kubectl("get", "configmap", "before", "--output=json")) == before, "an object has changed")

@@ -5,10 +5,12 @@ It restarts after a second, repeats a failing startup or readiness probe at once
 
 import base64
 import contextlib
+import functools
 import http.client
 import json
 import os
 import re
+import signal
 import socket
 import subprocess
 import sys
@@ -16,12 +18,19 @@ import threading
 import time
 from pathlib import Path
 
+from checks.harness.judge import Judge
 from checks.kubernetes.control_plane import PORT, Api, Cache
 from checks.kubernetes.network import GATEWAY, Sandbox, resolv_conf
 from checks.kubernetes.support import REPOSITORY, Failed, Json
 
 TICK = 0.2
 IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(.*)", (REPOSITORY / "packaging/container/Dockerfile").read_text(), re.M))
+
+
+@functools.cache
+def judge_of(namespace: str, name: str) -> Judge:
+    """It follows all pods that get this name."""
+    return Judge(f"{namespace}/{name}")
 
 
 class Missing(Exception):
@@ -39,6 +48,7 @@ class Pod(threading.Thread):
         self.directory = directory / "pods" / self.metadata["uid"]
         self.log = directory / "logs" / self.metadata["namespace"] / f"{self.metadata['name']}.log"
         self.is_ready = False
+        self.judge = judge_of(self.metadata["namespace"], self.metadata["name"])
 
     def run(self) -> None:
         (self.directory / "root").mkdir(parents=True)
@@ -91,6 +101,7 @@ class Pod(threading.Thread):
                 if is_main:
                     self.report("Running", "readinessProbe" not in container)
                 code = self.supervise(container, process)
+                self.judge.catch_up()
                 self.note(f"{container['name']} exited with {code}")
                 if policy == "Never" or code == 0 and not (is_main and policy == "Always"):
                     return code == 0
@@ -132,6 +143,8 @@ class Pod(threading.Thread):
             if "livenessProbe" in due and failures["livenessProbe"] >= container["livenessProbe"]["failureThreshold"]:
                 self.note("the liveness probe failed")
                 break
+        if self.is_deleted():
+            self.judge.signalled(signal.SIGTERM)
         process.terminate()
         try:
             return process.wait(self.spec["terminationGracePeriodSeconds"])
@@ -178,7 +191,11 @@ class Pod(threading.Thread):
         namespaces = ["nsenter", f"--net={self.sandbox.file}", "unshare", "--mount"]
         runtime = [sys.executable, "-IS", str(Path(__file__).with_name("container.py")), json.dumps(spec, default=str)]
         with open(self.log, "a") as log:
-            return subprocess.Popen(namespaces + runtime, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+            offset = log.tell()
+            process = subprocess.Popen(namespaces + runtime, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        if container["args"][1:2] in (["serve"], ["migrate"]):
+            self.judge.follow(process, self.log, offset)
+        return process
 
     def data(self, kind: str, name: str, is_optional: bool | None) -> dict[str, str]:
         """The contents of a Secret or ConfigMap."""

@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 
 from checks.kubernetes.nodes import Nodes
+from checks.kubernetes.pod import judge_of
 from checks.kubernetes.support import CHART, DEADLINE, Json, attempt, output_of, require, run, wait_for
 
 Done = subprocess.CompletedProcess[str]
@@ -58,6 +59,9 @@ class Release:
             self.kubectl("delete", "pvc", "--selector=app=quorate")
 
     def try_upgrade(self, *values: str, options: tuple[str, ...] = WAIT) -> Done:
+        for value in values:
+            if value.startswith("replicas="):
+                self.expect_scaling(int(value.removeprefix("replicas=")))
         return self.try_helm("upgrade", "quorate", CHART, "--reuse-values", *options, *(f"--set={value}" for value in values))
 
     def upgrade(self, *values: str, options: tuple[str, ...] = WAIT) -> None:
@@ -71,6 +75,15 @@ class Release:
         pods = self.nodes.pods.all(self.namespace)
         return {pod["metadata"]["name"]: pod for pod in pods if pod["metadata"]["labels"].get("app") == "quorate"}
 
+    def explain(self, fault: str, *pods: str) -> None:
+        for pod in pods:
+            judge_of(self.namespace, pod).explain(fault)
+
+    def expect_scaling(self, replicas: int) -> None:
+        """The members beyond this number are removed, and get new IDs if their pods return."""
+        for fault in ("removed", "rejoin"):
+            self.explain(fault, *sorted(self.pods())[replicas:])
+
     def log(self, pod: str) -> str:
         file = self.nodes.directory / "logs" / self.namespace / f"{pod}.log"
         return file.read_text(errors="replace") if file.exists() else ""
@@ -79,6 +92,7 @@ class Release:
         """Deletes the pods, or all of them, and waits until they are gone."""
         pods = {name: pod["metadata"]["uid"] for name, pod in self.pods().items() if name in names or not names}
         if volumes:
+            self.explain("lost-data", *pods)
             self.kubectl("delete", "--wait=false", *(f"pvc/data-{name}" for name in pods))
         self.kubectl("delete", "--wait=false", "--ignore-not-found", *(f"pod/{name}" for name in pods))
         wait_for("the pods to be deleted", lambda: not any(uid in self.nodes.pods.objects for uid in pods.values()))

@@ -84,6 +84,7 @@ def synchronize(release: Release, *values: str) -> str:
 
 def argo(release: Release) -> None:
     for replicas in (3, 1, 3):
+        release.expect_scaling(replicas)
         error = synchronize(release, f"replicas={replicas}")
         require(not error, error)
         release.verify(f"synchronize {replicas} replicas", replicas)

@@ -70,6 +70,7 @@ def scaling(release: Release) -> None:
     release.helm("rollback", "quorate", "1", *WAIT)
     release.verify("roll back an upgrade that failed after it had removed members", 3)
     scale(release, 5, 3, 5)
+    release.expect_scaling(3)
     release.roll_back()
     release.verify("roll back to 3 members", 3)
 
@@ -249,6 +250,7 @@ def backup(release: Release) -> None:
     release.verify("scale to 5", 5)
     restores = {pod: release.log(pod).count("now has revision") for pod in release.pods()}
     require(all(count <= (pod < "quorate-3") for pod, count in restores.items()), f"the pods restored {restores} times")
+    release.expect_scaling(3)
     release.helm("upgrade", "quorate", CHART, *WAIT, *(f"--set={value}" for value in backups))
     release.verify("remove the restore values, and scale to 3", 3)
     release.uninstall()
@@ -297,6 +299,7 @@ def witness(release: Release) -> None:
         release.client("witness", "status")
 
     verify("install", 2)
+    release.explain("outdated", *release.pods())
     release.upgrade("podAnnotations.a=b")
     verify("restart each pod", 2)
     lose_volume(release, "quorate-0", 2)

@@ -34,6 +34,7 @@ def lose_all_volumes(release: Release) -> None:
     release.stop_writing()
     release.acknowledged.clear()
     pods = list(release.pods())
+    release.explain("refused-start", *pods)
     release.delete_pods(volumes=True)
     wait_for("new pods", lambda: [pod["status"]["phase"] for pod in release.pods().values()] == ["Running"] * len(pods))
     # A bootstrap takes a few seconds.

@@ -33,7 +33,7 @@ class Member(Cluster):
     def __init__(self, binary: str, limit_mib: int) -> None:
         self.ports = {name: free_port() for name in ("metrics", "consul", "zookeeper")}
         urls = [f"--listen-{name}-urls={'tcp' if name == 'zookeeper' else 'http'}://127.0.0.1:{port}" for name, port in self.ports.items()]
-        flags = [*urls, f"--memory-limit={limit_mib}MiB", "--bcrypt-cost=4", "--log-level=error"]
+        flags = [*urls, f"--memory-limit={limit_mib}MiB", "--bcrypt-cost=4"]
         super().__init__("limits", [binary, "serve"], flags=flags, size=1)
         for name, url in (("client", self.places[0].client_url), ("peer", self.places[0].peer_url)):
             self.ports[name] = int(url.rpartition(":")[2])
@@ -121,11 +121,8 @@ def main() -> None:
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
     loads = [load for load in all_loads() if any(part in load.name for part in arguments.only)]
     with Member(arguments.quorate, arguments.limit_mib) as member:
-        try:
-            print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
-            results = [measure(member, load, arguments) for load in [Load("none", [], 0, 0, setup=list(data())), *loads]]
-        finally:
-            sys.stderr.write(member.members[0].log_text())
+        print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
+        results = [measure(member, load, arguments) for load in [Load("none", [], 0, 0, setup=list(data())), *loads]]
     print(f"{sum(results)} passed, {results.count(False)} failed")
     sys.exit(not all(results))
 

@@ -13,7 +13,7 @@ from pathlib import Path
 from checks.harness import Failed, Member, Place, wait_for
 from checks.pairs.ledger import PIVOT, Ledger, markers
 from checks.pairs.operator import evict_twins, free_space, recover
-from checks.pairs.site import Site, data, mount, read
+from checks.pairs.site import Site, data, explain, mount, read
 from checks.soak import damage
 
 End = Callable[[], None]
@@ -96,6 +96,13 @@ class Faults:
                     self.missed.append(f"{member.name}: {error}")
         self.site.start(victims)
 
+    def lose_data(self, victims: list[Member]) -> None:
+        """Once a majority has lost data, it may form a history that contradicts the other members."""
+        explain(victims, "lost-data")
+        voters = self.site.voters
+        if 2 * sum("lost-data" in it.judge.faults for it in voters) > len(voters):
+            explain(self.site.members, "rejected")
+
     def replace(self, member: Member, label: str) -> None:
         damage.replace(data(member), self.saved(label, member))
 
@@ -115,10 +122,12 @@ class Faults:
         return lambda: self.site.start(victims)
 
     def wiped(self, victims: list[Member]) -> None:
+        self.lose_data(victims)
         self.alter(victims, lambda member: shutil.rmtree(data(member)))
 
     def unmounted(self, victims: list[Member]) -> End:
         """The volume and the directory beneath its mount point are exchanged by renaming."""
+        self.lose_data(victims)
         volumes: dict[Member, Path] = {}
         self.alter(victims, lambda member: volumes.setdefault(member, self.site.move_away(data(member), "volume")))
 
@@ -130,17 +139,20 @@ class Faults:
         return lambda: self.alter(list(volumes), mount_again, is_clean=True)
 
     def rolled_back(self, victims: list[Member]) -> None:
+        self.lose_data(victims)
         self.alter(victims, lambda member: self.replace(member, "old"))
 
     def cloned(self, victims: list[Member]) -> End:
         clones = {self.beside(member, "clone"): member for member in victims if data(member).exists()}
         for clone, member in clones.items():
             self.copy(member, data(clone))
+            clone.judge.explain("lost-data", *member.judge.faults)
         self.site.clones += clones
         self.site.start(clones)
         return lambda: self.site.stop(clones)
 
     def foreign(self, victims: list[Member]) -> None:
+        self.lose_data(victims)
         self.alter(victims, lambda member: self.replace(member, "foreign"))
         self.ledger.acknowledged |= self.other_writes["foreign"] & markers(self.ledger.files())
 
@@ -154,20 +166,28 @@ class Faults:
             twin.set_flag("--recover-from", None)
             shutil.copytree(self.saved("twin", twin), data(twin))
         self.ledger.acknowledged |= self.other_writes["twin"]
+        explain([*victims, *site.twins], "address-taken")
         site.start(site.twins)
         return lambda: evict_twins(site)
 
     def corrupt_store(self, victims: list[Member]) -> None:
+        explain(victims, "corrupt-store")
         self.alter(victims, lambda member: damage.flip_cold_blocks(data(member), self.site.rng), is_clean=True)
 
     def corrupt_log(self, victims: list[Member]) -> None:
+        self.lose_data(victims)
+        explain(victims, "corrupt-log")
         flip = self.site.rng.choice([damage.flip_earlier_frame, damage.flip_last_frame])
         self.alter(victims, lambda member: flip(data(member), self.site.rng))
 
     def diverged(self, victims: list[Member]) -> None:
+        explain(victims, "corrupt-store")
+        explain(self.site.members, "divergence")
         self.alter(victims, lambda member: diverge(data(member), self.site.rng), is_clean=True)
 
     def full_disk(self, victims: list[Member]) -> End:
+        explain(victims, "full-disk")
+        explain(self.site.members, "full-peer")
         for member in victims:
             disk = data(member).parent
             mount("-o", f"remount,size={shutil.disk_usage(disk).used + (48 << 20)}", disk)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from checks.harness import Failed, Member, Timeout, wait_for
 from checks.pairs.ledger import Ledger
-from checks.pairs.site import DISK_SIZE, Site, call, data, mount, put, read
+from checks.pairs.site import DISK_SIZE, Site, call, data, explain, mount, put, read
 
 # Findings about the machine's load, an upgrade or the recent past, which do not make a cluster unhealthy.
 IGNORED = {"disk", "network", "clocks", "requests", "elections", "restarts", "scrub", "versions"}
@@ -41,6 +41,7 @@ def rejoin(site: Site, member: Member, moves_data: bool = False) -> None:
     site.stop([member])
     if moves_data and data(member).exists():
         site.move_away(data(member), "moved")
+    member.judge.explain("rejoin")
     member.set_flag("--auto-rejoin", "true")
     site.start([member])
 
@@ -149,6 +150,7 @@ class Operator:
         self.site.stop(self.site.members)
         for member in self.site.members:
             member.set_flag("--recover-from", value)
+        explain((it for it in self.site.members if not value.startswith(f"{it.name}/")), "rejoin")
         self.site.start(self.site.members)
 
     def recover_from_intact(self, doctor: str) -> None:

@@ -8,11 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from checks.harness import Failed, Member, wait_for
+from checks.harness.judge import verdict
 from checks.pairs.cases import UPGRADES, Case
 from checks.pairs.faults import End, Faults
 from checks.pairs.ledger import PIVOT, Ledger
 from checks.pairs.operator import Operator
-from checks.pairs.site import Site, put
+from checks.pairs.site import Site, explain, put
 from checks.soak.damage import CANARY_SECTIONS
 
 # No diagnostic could ask for the end of these faults. The others last until the operator is told to end them.
@@ -62,6 +63,9 @@ class Run:
     def inject(self, fault: str, target: str) -> End:
         victims = self.victims(target)
         self.site.note(f"fault: {fault} on {', '.join(member.name for member in victims)}")
+        if self.site.store:
+            # Whichever voter a fault or its remedy stops, the other continues with the witness.
+            explain(self.site.voters, "outdated")
         end: End | None = getattr(self.faults, fault.replace("-", "_"))(victims)
         return end or (lambda: None)
 
@@ -114,7 +118,7 @@ def run(case: Case, root: Path, current: str, released: str | None) -> Outcome:
         with closing(it.site):
             it.set_up()
             it.play()
-        it.site.check_panics()
+        verdict(*(member.judge for member in it.site.processes))
     except Failed as error:
         failure = str(error)
     except Exception:

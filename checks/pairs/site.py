@@ -11,7 +11,7 @@ from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
 
-from checks.harness import Failed, Member, Place, environment, member_flags, wait_for
+from checks.harness import Member, Place, environment, member_flags, wait_for
 from checks.pairs.cases import Case
 
 Json = dict[str, Any]
@@ -42,6 +42,11 @@ def put(member: Member, key: bytes, value: bytes) -> bool:
 def read(member: Member, serializable: bool = False) -> dict[bytes, bytes] | None:
     response = call(member, "kv/range", {"key": "AA==", "range_end": "AA==", "serializable": serializable})
     return {base64.b64decode(kv["key"]): base64.b64decode(kv["value"]) for kv in response.get("kvs", [])} if response else None
+
+
+def explain(members: Iterable[Member], *faults: str) -> None:
+    for member in members:
+        member.judge.explain(*faults)
 
 
 def data(member: Member) -> Path:
@@ -150,8 +155,3 @@ class Site:
         """Renames data that stays on its disk, but that no member uses anymore."""
         disk = next(parent for parent in path.parents if parent.parent.name == "disks")
         return path.rename(disk / f"{why}-{sum(1 for _ in disk.glob(f'{why}-*'))}")
-
-    def check_panics(self) -> None:
-        for member in self.processes:
-            if Path(member.log).exists() and "panicked at" in member.log_text():
-                raise Failed(f"{member.name} has panicked")

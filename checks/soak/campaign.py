@@ -22,7 +22,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 from checks.compat.releases import released_binary
-from checks.harness import Failed, Place, Timeout, certificates
+from checks.harness import Failed, Place, Timeout
 from checks.harness.network import Network, missing
 from checks.soak import audit
 from checks.soak.deployment import REPAIR_FLAGS, Deployment, retry, run
@@ -260,8 +260,6 @@ def main(scenarios: dict[str, type[Campaign]]) -> int:
     for name in [name for name in os.environ if name.startswith(("ETCD", "QUORATE_ENDPOINTS"))]:
         del os.environ[name]
     Timeout.seconds = 180
-    # A member logs an error if its certificate expires within days.
-    certificates.MAKE += ["-days", "365"]
     directory, verdicts = Path(tempfile.mkdtemp(prefix="quorate-soak-")), Verdicts()
     print(f"seed {arguments.seed}, {arguments.minutes:g} minutes, in {directory}", flush=True)
     try:

@@ -4,13 +4,15 @@ import json
 import random
 import ssl
 import subprocess
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from pathlib import Path
 from typing import TypeVar
 from urllib.parse import urlsplit
 
 from checks.harness import Failed, Member, Place, wait_for
-from checks.harness.member import REMOVED, UNWELCOME
+from checks.harness.judge import verdict
+from checks.harness.member import UNWELCOME
 from checks.interop.faults.cluster import Cluster, Programs
 from checks.soak import store_consul, store_zookeeper
 from checks.soak.store import Target, Unavailable, Unknown
@@ -19,7 +21,6 @@ from checks.soak.store_etcd import PASSWORD, Etcd, Json, prefix_range
 MEMORY_LIMIT_MIB = 192
 # Seconds. A restore on a busy machine needs far more than a request.
 COMMAND_TIMEOUT = 600
-QUOTA_REACHED = "the store has reached --quota-backend-bytes: raising the NOSPACE alarm"
 # The defaults would take this many repairs for failing hardware.
 REPAIR_FLAGS = ["--auto-rejoin", "--auto-rejoin-limit=1000000", "--store-repair-limit=1000000"]
 # More exits after one fault are a crash loop.
@@ -79,8 +80,6 @@ class Deployment(Cluster):
         # The damaged member, and its exit codes since then. No other member may exit.
         self.victim: Member | None = None
         self.exits: list[int] = []
-        # For each member, how much of its log has been checked.
-        self.checked: dict[str, int] = {}
         self.observer = self.admin()
 
     def member(self, name: str, place: Place, others: list[tuple[str, Place]], state: str) -> Member:
@@ -230,9 +229,14 @@ class Deployment(Cluster):
                 member.check()
 
     def check_logs(self) -> None:
-        for member in [*self.members, *self.removed]:
-            member.check()
-            for line in member.log_text(self.checked.get(member.name, 0)).splitlines():
-                is_expected = QUOTA_REACHED in line or (member.leaves and REMOVED in line)
-                if line.startswith('{"level":"error"') and not is_expected:
-                    raise Failed(f"{member.name} logged {line}")
+        verdict(*(member.judge for member in [*self.members, *self.removed]))
+
+    @contextmanager
+    def damaging(self, member: Member, *faults: str) -> Iterator[None]:
+        """The block injects these faults and waits for their repair. Meanwhile the supervisor restarts the member."""
+        member.judge.explain(*faults)
+        self.victim, self.exits = member, []
+        yield
+        self.victim = None
+        member.judge.recovered()
+        self.check_logs()

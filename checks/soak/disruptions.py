@@ -2,6 +2,7 @@
 
 import json
 import random
+import signal
 import subprocess
 import time
 from collections.abc import Callable
@@ -84,7 +85,7 @@ class Disruptions:
         self.say(f"kill {role}: {', '.join(member.name for member in victims)}")
         for member in victims:
             member.killed = True
-            member.process.kill()
+            member.signal(signal.SIGKILL)
         for member in victims:
             member.kill()
         self.linger()
@@ -119,7 +120,8 @@ class Disruptions:
         old, new = self.rng.choice(cluster.members), cluster.newcomer(cluster.places[-1])
         is_down = self.rng.random() < 0.5
         self.say(f"replace {old.name}, which is {'down' if is_down else 'running'}, with {new.name}")
-        old.leaves = True
+        old.expect_removal()
+        new.judge.explain("unreachable-cluster")
         if is_down:
             old.kill()
         command = cluster.cli("member", "replace", old.name, f"--name={new.name}", f"--peer-urls={new.place.peer_url}")
@@ -144,24 +146,24 @@ class Disruptions:
         cluster, role = self.cluster, self.rng.choice(("leader", "follower"))
         member = self.choose(role)
         self.say(f"destroy the {kind} of the {role}: {member.name}")
-        cluster.check_logs()
-        cluster.victim, cluster.exits, since = member, [], time.time()
-        if kind == "store":
-            damage.delete_store(directory_of(member), self.rng)
-        else:
-            member.kill()
-            damage.wipe(directory_of(member), self.rng)
-        repair = self.wait(f"the repair of {member.name}", lambda: cluster.finished_repair(member, since))
-        if repair["kind"] != kind or (kind == "store" and cluster.exits):
-            raise Failed(f"expected a repair of the {kind}, but {member.name} reports {repair}, after the exit codes {cluster.exits}")
-        # The member has logged its damage as errors.
-        cluster.victim, cluster.checked[member.name] = None, Path(member.log).stat().st_size
+        since = time.time()
+        with cluster.damaging(member, "corrupt-store" if kind == "store" else "lost-data"):
+            if kind == "store":
+                damage.delete_store(directory_of(member), self.rng)
+            else:
+                member.kill()
+                damage.wipe(directory_of(member), self.rng)
+            repair = self.wait(f"the repair of {member.name}", lambda: cluster.finished_repair(member, since))
+            if repair["kind"] != kind or (kind == "store" and cluster.exits):
+                raise Failed(f"expected a repair of the {kind}, but {member.name} reports {repair}, after the exit codes {cluster.exits}")
         self.repairs += 1
 
     def exhaust_quota(self, protocols: set[str]) -> None:
         """Fills the store until every protocol is refused, and then follows "The disk or the quota is full" in the manual."""
         self.say("fill the quota")
         cluster, ledger = self.cluster, self.load.ledger
+        for member in cluster.members:
+            member.judge.explain("full-quota")
         refused = self.load.out_of_space = set()
         store, names = Etcd(cluster.target, random.Random(self.load.seed)), list[str]()
         deadline = time.monotonic() + 3 * Timeout.seconds

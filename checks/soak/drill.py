@@ -34,6 +34,8 @@ SCRUB_INTERVAL = 3
 PADDING_BYTES, RETAINED_LOG_BYTES = 512 << 10, 16 << 20
 ROLLBACK_SECONDS = 3
 STORE, LOG, IDENTITY = "store", "log", "identity"
+# The fault that explains each kind of repair.
+FAULTS = {STORE: "corrupt-store", LOG: "corrupt-log", IDENTITY: "lost-data"}
 
 
 @dataclass(frozen=True)
@@ -151,13 +153,12 @@ class Drill(Campaign):
             member = script.choose(role)
             script.say(f"{name}: {role} {member.name}")
             before, began = cluster.voters(), time.time()
-            cluster.victim, cluster.exits = member, []
-            outcome = fault(member)
-            outcomes[name, outcome.repair].append(outcome)
-            script.say(f"  {outcome.repair}: noticed after {outcome.noticed:.1f} s, healthy after {outcome.repaired:.1f} s")
-            script.await_recovery()
-            self.check_side_effects(member, outcome, before, began)
-            cluster.victim = None
+            with cluster.damaging(member):
+                outcome = fault(member)
+                outcomes[name, outcome.repair].append(outcome)
+                script.say(f"  {outcome.repair}: noticed after {outcome.noticed:.1f} s, healthy after {outcome.repaired:.1f} s")
+                script.await_recovery()
+                self.check_side_effects(member, outcome, before, began)
         return outcomes
 
     def check_side_effects(self, member: Member, outcome: Outcome, before: dict[str, str] | None, began: float) -> None:
@@ -196,6 +197,9 @@ class Drill(Campaign):
         def fault(member: Member) -> Outcome:
             if not kind.is_running:
                 self.stop(member)
+            member.judge.explain(*(FAULTS[repair] for repair in kind.repairs))
+            if kind.is_running and kind.inflict is damage.wipe:
+                member.judge.explain("lost-data-while-running")
             since = time.time()
             self.disruptions.say(f"  {kind.inflict(directory_of(member), self.disruptions.rng)}")
             return self.await_repair(member, since, kind.repairs)
@@ -204,6 +208,7 @@ class Drill(Campaign):
 
     def flip_identity_and_crash(self, member: Member) -> Outcome:
         """A member reads this file only when it starts."""
+        member.judge.explain("lost-data")
         self.disruptions.say(f"  {damage.flip_identity(directory_of(member), self.disruptions.rng)}")
         self.await_writes()
         member.kill()
@@ -230,6 +235,7 @@ class Drill(Campaign):
         self.disruptions.wait("the copy to age", lambda: time.monotonic() > deadline)
         self.await_writes()
         self.stop(member)
+        member.judge.explain("lost-data")
         damage.replace(directory_of(member), Path(self.cluster.dir, f"{member.name}-{label}"))
         return self.await_repair(member, time.time(), (IDENTITY,))
 
@@ -261,6 +267,7 @@ class Drill(Campaign):
             damage.fill(ballast)
             return cluster.probe(member, "/readyz") is None
 
+        member.judge.explain("full-disk")
         began = time.monotonic()
         self.disruptions.wait(f"{member.name} to report a full disk", fill)
         padder.disconnect()

@@ -61,11 +61,9 @@ class RepairTimes(Campaign):
 
     def repair(self, member: Member, inflict: Callable[[Path, random.Random], str], kind: str) -> None:
         cluster, since = self.cluster, time.time()
-        cluster.victim, cluster.exits = member, []
-        inflict(directory_of(member), random.Random())
-        self.disruptions.wait(f"the {kind} repair", lambda: (cluster.finished_repair(member, since) or {}).get("kind") == kind)
-        cluster.check_logs()
-        cluster.victim = None
+        with cluster.damaging(member, "corrupt-store" if kind == "store" else "lost-data-while-running"):
+            inflict(directory_of(member), random.Random())
+            self.disruptions.wait(f"the {kind} repair", lambda: (cluster.finished_repair(member, since) or {}).get("kind") == kind)
 
     def measure(self, name: str, action: Callable[[Member], None]) -> None:
         follower = self.disruptions.choose("follower")

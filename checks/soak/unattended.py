@@ -31,11 +31,3 @@ class Unattended(Deployment):
     def admin_call(self, name: str) -> Json:
         self.permit(name)
         return super().admin_call(name)
-
-    def check_logs(self) -> None:
-        """No member may panic, and only the damaged one may log an error."""
-        for member in self.members:
-            start, self.checked[member.name] = self.checked.get(member.name, 0), Path(member.log).stat().st_size
-            for line in member.log_text(start).splitlines():
-                if "panicked at" in line or (line.startswith('{"level":"error"') and member is not self.victim):
-                    raise Failed(f"{member.name} logged {line}")

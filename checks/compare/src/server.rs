@@ -9,6 +9,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use quorate_testkit::Judge;
 use serde_json::{Value, json};
 use tonic::transport::Endpoint;
 
@@ -20,6 +21,8 @@ const START: Duration = Duration::from_secs(60);
 pub struct Server {
     /// `None` for a server that somebody else started.
     process: Option<Child>,
+    /// Only Quorate has one.
+    judge: Option<Judge>,
     directory: Option<PathBuf>,
     pub client: Client,
     pub names: Names,
@@ -30,6 +33,10 @@ impl Server {
     /// command that takes etcd's flags, or the address of a server that runs already.
     pub fn start(what: &str, directory: &Path, ports: &mut Ports) -> Result<Self> {
         let is_address = what.parse::<std::net::SocketAddr>().is_ok();
+        let mut judge = what
+            .split_whitespace()
+            .any(|word| word == "serve")
+            .then(|| Judge::new(what));
         let (process, address, urls) = match is_address {
             true => (None, what.to_owned(), Vec::new()),
             false => {
@@ -39,7 +46,7 @@ impl Server {
                     format!("http://127.0.0.1:{peer}"),
                 ];
                 (
-                    Some(spawn(what, directory, &urls)?),
+                    Some(spawn(what, directory, &urls, judge.as_mut())?),
                     format!("127.0.0.1:{client}"),
                     urls,
                 )
@@ -48,6 +55,7 @@ impl Server {
         let channel = Endpoint::from_shared(format!("http://{address}"))?.connect_lazy();
         let mut server = Server {
             process,
+            judge,
             directory: (!is_address).then(|| directory.to_owned()),
             client: Client::new(channel, address),
             names: Names::default(),
@@ -104,7 +112,9 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(process) = &mut self.process {
+        if let (Some(process), Some(judge)) = (&mut self.process, &mut self.judge) {
+            judge.kill(process);
+        } else if let Some(process) = &mut self.process {
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -118,16 +128,21 @@ fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_default()
 }
 
-fn spawn(command: &str, directory: &Path, urls: &[String]) -> Result<Child> {
+fn spawn(command: &str, directory: &Path, urls: &[String], judge: Option<&mut Judge>) -> Result<Child> {
     let (client, peer) = (&urls[0], &urls[1]);
     let _ = std::fs::remove_dir_all(directory);
     std::fs::create_dir_all(directory)?;
-    let log = File::create(directory.with_extension("log"))?;
+    let path = directory.with_extension("log");
+    let empty = File::create(&path)?;
+    let (log, level) = match judge {
+        Some(judge) => (judge.follow(&path)?, "--log-level=info"),
+        None => (empty, "--log-level=error"),
+    };
     let mut words = command.split_whitespace();
     let program = words.next().context("an empty command")?;
     Command::new(program)
         .args(words)
-        .args(["--name=m", "--log-level=error", "--bcrypt-cost=4"])
+        .args(["--name=m", level, "--bcrypt-cost=4"])
         .arg("--quota-backend-bytes=2147483648")
         .arg(format!("--data-dir={}", directory.join("data").display()))
         .arg(format!("--listen-client-urls={client}"))

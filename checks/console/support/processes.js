@@ -1,9 +1,10 @@
-// Starts `quorate` processes on free loopback ports, and ends them.
+// Starts `quorate` processes on free loopback ports, and ends them. A member's exit, panic, repair or logged error fails
+// the run unless a declared fault explains it.
 
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { randomInt } from "node:crypto";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { appendFileSync, mkdtempSync, readdirSync, rmSync } from "node:fs";
 import { createServer } from "node:net";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
@@ -35,12 +36,17 @@ export async function freeBasePort(offsets) {
 export class Processes {
   directory = mkdtempSync(join(tmpdir(), "quorate-console-"));
   started = [];
+  /** The members' logs, and their unexplained exits. */
+  memberLogs = new Set();
+  exits = [];
+  /** For the demo's members, by name: the faults of `checks/harness/symptoms.txt` that the test injects. */
+  demoFaults = {};
 
   /** The result has the end of the process's output, the promise `exited`, and `stop(signal)`. */
   start(...args) {
     // The user's own settings must not point a test at another cluster.
     const child = spawn(process.env.QUORATE, args, { env: { PATH: process.env.PATH }, cwd: this.directory });
-    const exited = once(child, "exit");
+    const exited = once(child, "close");
     const running = {
       command: args.join(" "),
       output: "",
@@ -53,6 +59,14 @@ export class Processes {
     for (const stream of [child.stdout, child.stderr]) {
       stream.on("data", (data) => (running.output = (running.output + data).slice(-MAX_OUTPUT)));
     }
+    if (args[0] === "serve") {
+      const log = join(this.directory, `${args.find((arg) => arg.startsWith("--name="))?.split("=")[1] ?? "default"}.log`);
+      child.stderr.on("data", (data) => {
+        appendFileSync(log, data);
+        this.memberLogs.add(log);
+      });
+      child.on("exit", (code, signal) => child.killed || this.exits.push(`${running.command}: ${code ?? signal}`));
+    }
     this.started.push(running);
     return running;
   }
@@ -64,6 +78,26 @@ export class Processes {
   async close() {
     // The demo needs SIGTERM to end its members.
     await Promise.all(this.started.map((each) => each.stop(each.command.startsWith("demo") ? "SIGTERM" : "SIGKILL")));
-    rmSync(this.directory, { recursive: true, force: true });
+    try {
+      this.judge();
+    } finally {
+      rmSync(this.directory, { recursive: true, force: true });
+    }
+  }
+
+  judge() {
+    const logs = [...this.memberLogs];
+    const demo = this.started.find(({ command }) => command.startsWith("demo"));
+    if (demo) {
+      for (const file of readdirSync(join(this.directory, "demo")).filter((name) => name.endsWith(".log"))) {
+        logs.push(`${join(this.directory, "demo", file)}=${this.demoFaults[file.slice(0, -".log".length)] ?? ""}`);
+      }
+      // Its members' exits show only in its output.
+      for (const [state, name, how] of demo.output.matchAll(/(\w+) down \((.*?)\)/g)) {
+        if (how !== "killed by signal 9" || !this.demoFaults[name]?.includes("killed")) this.exits.push(state);
+      }
+    }
+    execFileSync("python3", ["-m", "checks.harness", ...logs], { cwd: new URL("../../..", import.meta.url) });
+    if (this.exits.length > 0) throw new Error(`no injected fault explains these exits: ${this.exits.join("; ")}`);
   }
 }

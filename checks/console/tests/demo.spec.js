@@ -43,6 +43,7 @@ test("an isolated leader's entries are shown in conflict and then repaired", asy
   await expect(log("n2")).toContainText("Paused");
   await button(page, "Resume n2").click();
   await expect(controls("n2")).toContainText("running");
+  processes.demoFaults = { n1: ["killed"], n2: ["killed"], n3: ["killed"] };
   await button(page, "Kill n1").click();
   await expect(log("n1")).toContainText("Down");
   await expect(page.getByText("2 of 3 members up")).toBeVisible();
@@ -77,6 +78,7 @@ test("corrupt and wiped members repair themselves, and a majority is not damaged
   await expectKept(base + 200);
   const [firstId, secondId] = [idOf("n1"), idOf("n2")];
 
+  processes.demoFaults = { n1: ["corrupt-store"], n2: ["killed", "lost-data"] };
   // While n1 is paused, it cannot repair itself.
   await button(page, "Pause n1").click();
   await button(page, "Corrupt n1").click();

@@ -18,6 +18,8 @@ def renewals(stage: Stage) -> None:
             credentials = cluster.credentials
             old, new = credentials.authority, Authority(credentials.dir, "authority-2")
             old.issue("former")
+            for member in cluster.members:
+                member.judge.explain("replaced-certificate")
 
             def change_authority() -> None:
                 credentials.authority = new

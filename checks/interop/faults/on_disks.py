@@ -43,10 +43,12 @@ def errors(stage):
             member = stage.random.choice([cluster.leader(), *cluster.members])
             what = f"{call} of the {files} failed with {error} at {member.name}"
             when = stage.random.randrange(1, most)
+            member.judge.explain("disk-error")
             with Injection(member, FILES[files], call, f"error={error}", when, stage.dir) as injection:
                 injection.wait_until_injected()
                 code = member.wait_for_end()
                 failed, again = injection.after()
+            member.judge.recovered()
             if code != 1:
                 raise Failed(f"{what}, and it ended with {code}: {member.log_tail()}")
             # Names are also made durable for what is known of the peers, by another thread, and that may fail.
@@ -81,7 +83,7 @@ def full_one(stage):
         with stage.play(places, value_bytes=4000) as (cluster, load):
             full, other = cluster.endpoints[index], cluster.endpoints[index - 1]
             key = b64encode(b"other").decode()
-            take_space(disk)
+            take_space(disk, cluster)
             wait_for("the member to refuse", lambda: "disk is full" in refusal(full, "kv/range", {"key": key}))
             load.go_on(50, "while one disk is full")
             if gateway(other, "maintenance/alarm", {}).get("alarms"):
@@ -103,7 +105,7 @@ def full_all(stage):
             key = b64encode(b"other").decode()
             gateway(endpoint, "kv/put", {"key": key, "value": key})
             for disk in disks:
-                take_space(disk)
+                take_space(disk, cluster)
             # The member that notices first refuses its clients until the others are full too.
             wait_for("the alarm", lambda: "NOSPACE" in refusal(endpoint, "maintenance/alarm", {}))
             refused = load.counted(REFUSED)
@@ -125,8 +127,10 @@ def full_all(stage):
             wait_for("writes to be accepted again", lambda: accepts_writes(endpoint, key))
 
 
-def take_space(disk):
+def take_space(disk, cluster):
     """Fills it but for a few pages."""
+    for member in cluster.members:
+        member.judge.explain("full-disk" if member.place.data_dir == disk.at else "full-peer")
     with open(os.path.join(disk.at, "ballast"), "wb") as ballast:
         try:
             while True:
@@ -197,9 +201,11 @@ def start(members):
 def cut_power(members, disks):
     """Power fails, at nearly the same moment, and comes back when all of them are dead. What survived, by member."""
     for member in members:
+        member.judge.explain("power-cut")
         disks[member.name].power_off()
     for member in members:
         member.kill()
+        member.judge.recovered()
     return [disks[member.name].power_on() for member in members]
 
 

@@ -83,13 +83,14 @@ class Replacement:
     def __init__(self, stage, cluster, old, place, dead):
         self.cluster, self.old, self.dead = cluster, old, dead
         self.new = cluster.newcomer(place)
+        self.new.judge.explain("unreachable-cluster")
         self.log = os.path.join(stage.dir, f"replace-{old.name}.log")
         # Whether it was seen that the old member is gone.
         self.gone = False
         self.process = None
 
     def __enter__(self):
-        self.old.leaves = True
+        self.old.expect_removal()
         if self.dead:
             self.old.kill()
             self.cluster.members.remove(self.old)
@@ -188,6 +189,7 @@ def is_added(cluster, place):
     added = cluster.command(cluster.operator("add", new.name, "--peer-urls", place.peer_url))
     if added.returncode and "Peer URLs already exists" not in added.stderr:
         return False
+    new.judge.explain("unreachable-cluster")
     new.start()
     cluster.members.append(new)
     return True

@@ -124,6 +124,9 @@ def scene(stage: Stage, kind: str, voters: int, is_initial: bool, has_load: bool
             if not is_initial and "is ready" not in (said := " ".join(it.cli("witness", "add", store.url).split())):
                 raise Failed(f"`witness add`: {said}")
             it.wait_until_whole()
+            # Every scene separates or stops members, and either half may then get the witness.
+            for member in it.cluster.members:
+                member.judge.explain("outdated")
             yield it
             it.wait_until_whole()
 
@@ -183,11 +186,12 @@ def repair_and_restart(it: Scene) -> None:
     def corrupt_store(data: Path) -> None:
         (data / "store").write_bytes(random.Random(0).randbytes(16 * damage.BLOCK))
 
-    harms: list[Callable[[Path], object]] = [shutil.rmtree, corrupt_store]
-    for side, harm in zip(it.stage.random.sample([0, 1], 2), harms):
+    harms: dict[str, Callable[[Path], object]] = {"lost-data": shutil.rmtree, "corrupt-store": corrupt_store}
+    for side, (fault, harm) in zip(it.stage.random.sample([0, 1], 2), harms.items()):
         victim = it.halves()[side][0]
         victim.kill()
         it.load.go_on(50, f"without {victim.name}")
+        victim.judge.explain(fault)
         harm(Path(victim.place.data_dir))
         victim.start()
         wait_for(f"{victim.name} to be repaired", lambda: it.cluster.reads(victim))

@@ -25,6 +25,7 @@ def lying_disk(stage):
             load.go_on(CALLS, "while the disks lie")
             load.stop()
             for member in cluster.members:
+                member.judge.explain("lost-syncs")
                 disks[member.name].power_off()
                 member.kill()
         lost = sum(disks[member.name].power_on(mood=0)[1] for member in cluster.members)

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | random numbers that a seed repeats | [`Random`] |
 //! | a temporary directory | [`TempDir`] |
+//! | the verdict on a member's exits, panics, repairs and errors | [`Judge`] |
 //! | the length and the seeds of a campaign | [`campaign`] |
 //! | a disk whose faults the test chooses | [`disk`] |
 //! | a function that runs before each call to a disk | [`hooked`] |
@@ -15,6 +16,7 @@ pub mod campaign;
 mod directory;
 pub mod disk;
 mod hook;
+mod judge;
 pub mod linearizability;
 #[cfg(feature = "raft")]
 pub mod raft;
@@ -24,4 +26,5 @@ pub mod store;
 
 pub use directory::TempDir;
 pub use hook::{Call, hooked};
+pub use judge::Judge;
 pub use random::Random;

@@ -212,6 +212,7 @@ async fn membership_changes_and_snapshots_name_the_member() {
     .await;
     wait_for_one(first, "compacted the history").await;
 
+    second.explain("removed");
     wait_for("n2 to be removed", async || {
         quorate(&["member", "remove", "n2", "--endpoints", &url], None);
         matching(first, "n2 was removed from the cluster").pop()
@@ -222,6 +223,7 @@ async fn membership_changes_and_snapshots_name_the_member() {
 #[tokio::test]
 async fn events_survive_a_restart_and_need_root() {
     let mut server = single("events-restart", &["--quota-backend-bytes=2000000"]).await;
+    server.explain("full-quota");
     let url = server.url();
     let run = |line: &str| quorate_ok(&[line.split(' ').collect(), vec!["--endpoints", &url]].concat());
     run("put a 1");

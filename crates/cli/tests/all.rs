@@ -23,6 +23,7 @@ mod faults;
 mod full_disk;
 mod identity;
 mod import_zookeeper;
+mod judge;
 mod kept_data;
 mod leadership;
 mod lease_checkpoints;

@@ -156,6 +156,7 @@ async fn wait_for_backup(server: &Server) {
 
 fn lose_volume(server: &mut Server) {
     server.kill();
+    server.explain("abandoned-backup");
     fs::remove_dir_all(&server.data_dir).unwrap();
 }
 
@@ -244,6 +245,7 @@ async fn a_timeline_without_a_manifest_may_be_the_lost_one() {
     let mut server = Server::single(&dir.0, &[&format!("--backup-to={archive}")]);
     let refusing = [server.flags(), &["--refuse-empty-start".into()]].concat();
     refuses(&refusing, 1, &["refusing to start empty", TIMELINE]).await;
+    server.explain("abandoned-backup");
     server.start();
     wait_for_backup(&server).await;
     wait_for_finding(&server, "critical", TIMELINE).await;
@@ -252,6 +254,7 @@ async fn a_timeline_without_a_manifest_may_be_the_lost_one() {
     // A running cluster does not mistake its own timeline for a former one.
     fs::remove_dir_all(Path::new(&archive).join(TIMELINE)).unwrap();
     let own = &folders(&archive)[0];
+    server.explain("damaged-backup");
     fs::remove_file(Path::new(&archive).join(own).join("timeline")).unwrap();
     server.start();
     wait_for_backup(&server).await;
@@ -350,9 +353,13 @@ async fn a_late_initial_member_starts_and_one_with_another_directory_reports_it(
     let (_, log) = run_to_end(cluster.servers[2].flags()).await;
     says(&log, &["refusing to start empty", "start them first"]);
     cluster.servers[1].start_and_serve().await;
-    let late = &mut cluster.servers[2];
-    late.start_and_serve().await;
+    cluster.servers[2].start_and_serve().await;
 
+    // If it becomes the leader, the others miss its timeline.
+    for server in &cluster.servers {
+        server.explain("damaged-backup");
+    }
+    let late = &mut cluster.servers[2];
     late.kill();
     late.add_flag(&own);
     late.start();

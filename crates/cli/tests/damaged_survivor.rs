@@ -75,7 +75,7 @@ async fn no_recovery_begins_with_a_damaged_store() {
     refuses(&with("--force-new-cluster"), 1, &remedy).await;
     let recover_from = format!("--recover-from=n1/{id}");
     for other in &mut *lost {
-        fs::remove_dir_all(&other.data_dir).unwrap();
+        other.wipe();
         other.add_flag(&recover_from);
         other.start();
     }

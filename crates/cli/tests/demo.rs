@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use common::admin::http;
 use common::ports::free_pairs;
 use common::{Process, WAIT_LIMIT, ends, fresh_dir, quorate, quorate_ok, says};
-use quorate_testkit::TempDir;
+use quorate_testkit::{Judge, TempDir};
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 use serde_json::{Value, json};
 
@@ -21,6 +21,9 @@ struct Demo {
     lines: Receiver<String>,
     seen: Vec<String>,
     errors: std::path::PathBuf,
+    data: std::path::PathBuf,
+    /// The members that the test has killed.
+    killed: Vec<String>,
 }
 
 impl Demo {
@@ -50,6 +53,8 @@ impl Demo {
             lines,
             seen: Vec::new(),
             errors,
+            data: dir.path().join("demo"),
+            killed: Vec::new(),
         }
     }
 
@@ -78,6 +83,11 @@ impl Demo {
         })
     }
 
+    fn kill(&mut self, name: &str, pids: &BTreeMap<String, i32>) {
+        self.killed.push(name.to_owned());
+        kill_process(Pid::from_raw(pids[name]).expect("an id"), Signal::KILL).expect("it runs");
+    }
+
     fn wait(&mut self) -> Option<i32> {
         let deadline = Instant::now() + WAIT_LIMIT;
         loop {
@@ -86,6 +96,27 @@ impl Demo {
             }
             assert!(Instant::now() < deadline, "the demo does not end");
             std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+}
+
+/// The members are the demo's children, so their exits show only in its output.
+impl Drop for Demo {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            return;
+        }
+        self.seen.extend(self.lines.try_iter());
+        let states = self.seen.iter().flat_map(|line| line.split("; "));
+        for (name, how) in states.filter_map(|state| state.split_once(" down (")) {
+            let is_killed = self.killed.iter().any(|it| it == name) && how.contains("signal 9)");
+            assert!(is_killed, "{name} has exited ({how}");
+        }
+        for file in std::fs::read_dir(&self.data).expect("the demo's directory") {
+            let path = file.expect("an entry").path();
+            if path.extension().is_some_and(|it| it == "log") {
+                Judge::new(&path.to_string_lossy()).read(&std::fs::read_to_string(&path).expect("a log"));
+            }
         }
     }
 }
@@ -180,7 +211,7 @@ fn with_a_witness_one_of_two_nodes_is_killed_and_the_other_serves() {
     );
     ends(&own, 1, &["its own witness"]);
 
-    kill_process(Pid::from_raw(pids["n1"]).expect("an id"), Signal::KILL).expect("it runs");
+    demo.kill("n1", &pids);
     until_success(&["put", "greeting", "hello"], "OK");
     let status = |parts: &[&str]| {
         let output = quorate(&["witness", "status", "--endpoints", &second], None);
@@ -188,7 +219,7 @@ fn with_a_witness_one_of_two_nodes_is_killed_and_the_other_serves() {
         assert_eq!(output.status.code(), Some(1));
     };
     status(&["stands in", "Running on one copy", "n1 does not respond"]);
-    kill_process(Pid::from_raw(pids["witness"]).expect("an id"), Signal::KILL).expect("it runs");
+    demo.kill("witness", &pids);
     until_success(&["put", "greeting", "again"], "OK");
     status(&["n2 cannot use it"]);
     ends(
@@ -223,7 +254,7 @@ fn three_nodes_come_up_one_is_killed_and_comes_back_and_ctrl_c_ends_all() {
         .split(' ')
         .next();
     let leader = leader.expect("a name").to_owned();
-    kill_process(Pid::from_raw(before[&leader]).expect("an id"), Signal::KILL).expect("kill -9");
+    demo.kill(&leader, &before);
     demo.line("the killed node to be shown as down", |line| {
         line.contains(&format!("{leader} down (killed by signal 9)"))
     });
@@ -316,6 +347,7 @@ fn the_console_isolates_pauses_kills_and_restarts_members() {
     console.control(&second, "pause");
     let third = console.leader_except(&second);
     console.control(&second, "resume");
+    demo.killed.extend(third["name"].as_str().map(str::to_owned));
     console.control(&third, "kill");
     console.until_member(&third, "it to be down", |now| now["state"] == "down");
     console.until("the console to show a quorum", |_| {

@@ -292,6 +292,7 @@ async fn a_changed_snapshot_does_not_displace_an_earlier_one() {
     let snapshots = it.save(&key, 1).await.join("snapshots");
     // The writer replaces a snapshot that it finds truncated.
     it.server.kill();
+    it.server.explain("damaged-backup");
     for count in 2..=4 {
         let latest = files(&snapshots).pop().unwrap();
         let whole = fs::read(&latest).unwrap();

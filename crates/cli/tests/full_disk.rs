@@ -122,6 +122,7 @@ async fn on_small_disk(test: &str, size: &str) -> Option<(TempDir, SmallDisk, Se
     let disk = SmallDisk::mount(&dir.path().join("disk"), size)?;
     let mut server = Server::single(&disk.0, &[]);
     server.log = dir.path().join("n1.log");
+    server.explain("full-disk");
     server.start_and_serve().await;
     Some((dir, disk, server))
 }
@@ -163,6 +164,13 @@ async fn a_full_disk_takes_writes_again_after_deletions() {
 async fn with_small_leader(test: &str) -> Option<(Cluster, SmallDisk)> {
     let mut cluster = Cluster::new(test, 3, &[]);
     let disk = SmallDisk::mount(&cluster.servers[2].data_dir, "400m")?;
+    for (server, fault) in cluster
+        .servers
+        .iter()
+        .zip(["full-peer", "full-peer", "full-disk"])
+    {
+        server.explain(fault);
+    }
     cluster.servers.iter_mut().for_each(Server::start);
     wait_for("the third member to lead", async || {
         let target_id = cluster.servers[2].status().await?.header?.member_id;
@@ -301,6 +309,8 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     ballast.set_len(0).expect("space is freed");
     wait_for("it to be ready", async || probe(full, "/readyz").then_some(())).await;
     check(full, [0, 160, 240].into_iter()).await;
+    // A running member would report the unmounting of its disk.
+    full.kill();
 }
 
 #[tokio::test]
@@ -346,6 +356,7 @@ async fn the_log_has_its_space_when_another_program_fills_a_compressing_file_sys
     };
     let mut server = Server::single(&disk.0, &[]);
     server.log = dir.path().join("n1.log");
+    server.explain("full-disk");
     server.start_and_serve().await;
 
     let mut random = Random(1);

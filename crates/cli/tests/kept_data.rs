@@ -426,7 +426,15 @@ async fn a_repair_without_space_says_what_it_needs_and_what_takes_it() {
     }
     send(&cluster.servers[2], "defrag").await;
     assert!(!cluster.servers[2].log_text().contains("lists other members"));
+    cluster.servers[2].explain("corrupt-store");
     damage(&disk.0, "store", "<mark>");
+    for (server, fault) in cluster
+        .servers
+        .iter()
+        .zip(["full-peer", "full-peer", "full-disk"])
+    {
+        server.explain(fault);
+    }
     let ballast = disk.0.join("store.outvoted-1");
     let free = rustix::fs::statvfs(&disk.0).unwrap();
     fs::write(
@@ -462,4 +470,6 @@ async fn a_repair_without_space_says_what_it_needs_and_what_takes_it() {
             .count(),
         1
     );
+    // A running member would report the unmounting of its disk.
+    cluster.servers[2].kill();
 }

@@ -12,6 +12,8 @@ use serde_json::Value;
 
 /// Starts `quorate member replace`.
 fn replace(cluster: &Cluster, old: &str, new: &Server) -> Process {
+    let replaced = cluster.servers.iter().find(|server| server.name == old);
+    replaced.expect("a member").explain("removed");
     let log = OpenOptions::new()
         .create(true)
         .append(true)

@@ -32,7 +32,7 @@ fn files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
 
 fn wipe(server: &mut Server) {
     server.kill();
-    fs::remove_dir_all(&server.data_dir).expect("wiped");
+    server.wipe();
 }
 
 async fn put(server: &Server, key: &str) {
@@ -108,6 +108,7 @@ async fn every_kind_of_loss_is_repaired_up_to_the_limit() {
     };
 
     // The leader loses its directory while it runs.
+    server.explain("lost-data-while-running");
     fs::rename(&dir, &old_copy).expect("moved");
     id = rejoined(server, id, "k").await;
     fs::write(dir.join("notes"), "the operator's").expect("written");
@@ -150,7 +151,7 @@ async fn an_old_copy_rejoins_after_all_members_were_replaced() {
         if at == 0 {
             copy(&cluster.servers[at].data_dir, &old_copy);
         }
-        fs::remove_dir_all(&cluster.servers[at].data_dir).expect("wiped");
+        cluster.servers[at].wipe();
         cluster.servers[at].start();
         let id = rejoined(&mut cluster.servers[at], id, "k").await;
         // Only a voter can lead.
@@ -178,6 +179,8 @@ async fn a_member_that_is_added_again_joins_with_the_same_flags() {
     let endpoint = cluster.servers[0].url();
     put(&cluster.servers[0], "k").await;
     let server = &mut cluster.servers[2];
+    server.explain("removed");
+    server.explain("rejoin");
     for (flag, is_wiped) in [(None, false), (None, true), (Some(AUTO), false)] {
         let id = identity(server).await.1;
         flag.inspect(|flag| server.add_flag(flag));
@@ -187,7 +190,7 @@ async fn a_member_that_is_added_again_joins_with_the_same_flags() {
         })
         .await;
         if is_wiped {
-            fs::remove_dir_all(&server.data_dir).expect("wiped");
+            server.wipe();
         }
         if flag.is_some() {
             server.start();
@@ -283,10 +286,10 @@ async fn volume_snapshots_of_different_times_are_recovered_from_the_newest() {
         server.start_and_serve().await;
     }
     cluster.servers.iter_mut().for_each(Server::kill);
-    cluster
-        .servers
-        .iter()
-        .for_each(|server| copy(&snapshot(server), &server.data_dir));
+    for server in &cluster.servers {
+        server.explain("lost-data");
+        copy(&snapshot(server), &server.data_dir);
+    }
     cluster.servers[2].start();
     refuses(cluster.servers[0].flags(), 5, &["volume snapshots", "newest log"]).await;
     cluster.servers[2].kill();
@@ -329,6 +332,7 @@ async fn a_running_survivor_joins_a_cluster_that_was_recovered_offline() {
         cluster.servers[0].data_dir.display().to_string(),
         format!("{former:x}"),
     );
+    cluster.servers[1].explain("rejoin");
     common::quorate_ok(&[
         "recover",
         "--data-dir",
@@ -366,6 +370,7 @@ async fn a_running_learner_joins_the_recovered_cluster() {
         cluster.servers[0].data_dir.display().to_string(),
         format!("{former:x}"),
     );
+    learner.explain("rejoin");
     common::quorate_ok(&[
         "recover",
         "--data-dir",
@@ -449,6 +454,7 @@ async fn a_waiting_member_says_why_it_reaches_nobody() {
 #[tokio::test]
 async fn a_single_member_does_not_come_back_empty() {
     let mut server = common::single("rejoin-single", &[AUTO]).await;
+    server.explain("lost-data-while-running");
     // The running member may create a file between the listing and the removal of the directory.
     wait_for("the deletion", async || fs::remove_dir_all(&server.data_dir).ok()).await;
     assert_eq!(server.wait_for_end().await.code(), Some(5));

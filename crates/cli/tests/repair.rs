@@ -59,6 +59,7 @@ fn flip_in(path: &Path) -> usize {
 }
 
 fn flip(server: &Server) {
+    server.explain("corrupt-store");
     assert!(
         flip_in(&server.data_dir.join("store")) > 0,
         "the value is in the store"
@@ -159,6 +160,7 @@ async fn a_requested_scrub_repairs_a_follower_and_the_others_notice_nothing() {
         ],
     );
 
+    other.explain("corrupt-log");
     let segments = fs::read_dir(&other.data_dir)
         .unwrap()
         .map(|file| file.unwrap().path());
@@ -203,6 +205,7 @@ async fn a_leader_repairs_each_kind_of_damage_until_it_reaches_its_limit() {
     check_all(&cluster.servers.iter().collect::<Vec<_>>(), writes).await;
 
     let damaged = &mut cluster.servers[at];
+    damaged.explain("unrepairable-store");
     flip(damaged);
     assert_eq!(damaged.wait_for_end().await.code(), Some(1));
     says(&damaged.log_text(), &["has reached its repair limit"]);
@@ -215,6 +218,7 @@ async fn two_damaged_members_of_three_are_rebuilt_from_the_intact_one() {
     let stores = [1, 2].map(|at| cluster.servers[at].data_dir.join("store"));
     for at in [1, 2] {
         cluster.servers[at].kill();
+        cluster.servers[at].explain("corrupt-store");
         let file = fs::File::options().write(true).open(&stores[at - 1]).unwrap();
         file.write_all_at(b"q", 0).unwrap();
     }
@@ -258,6 +262,7 @@ async fn of_two_members_one_is_rebuilt_but_both_are_left_alone() {
 
     cluster.servers.iter_mut().for_each(Server::kill);
     let stores = [0, 1].map(|at| cluster.servers[at].data_dir.join("store"));
+    cluster.servers[0].explain("corrupt-store");
     for store in &stores {
         let file = fs::File::options().write(true).open(store).unwrap();
         file.write_all_at(b"q", 0).unwrap();
@@ -380,6 +385,7 @@ async fn a_rejoin_is_reported_and_its_former_data_is_deleted() {
     put_value(&cluster.servers).await;
     let damaged = &mut cluster.servers[2];
     damaged.kill();
+    damaged.explain("lost-data");
     fs::write(damaged.data_dir.join("identity"), "{").unwrap();
     damaged.start();
     wait_for("its port", async || damaged.status().await).await;

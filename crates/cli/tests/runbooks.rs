@@ -55,6 +55,7 @@ async fn serve_as_etcd(server: &mut Server) {
 
 /// Checks that the server ends with code 1 under etcd's name, and that its log has these parts.
 async fn refused_as_etcd(server: &mut Server, parts: &[&str]) {
+    server.explain("refused-start");
     let earlier = server.log_text().len();
     start_as_etcd(server);
     assert_eq!(server.wait_for_end().await.code(), Some(1));
@@ -379,6 +380,7 @@ async fn a_member_is_reset_by_deleting_member_and_adding_it_again() {
         (!listed.contains(&reset.peer_url())).then_some(())
     })
     .await;
+    reset.explain("rejoin");
     common::add_member("n3", &reset.peer_url(), &endpoint).await;
     reset.add_flag("--initial-cluster-state=existing");
     serve_as_etcd(reset).await;
@@ -472,6 +474,7 @@ async fn a_member_whose_directory_is_moved_away_stops_and_is_not_restarted() {
     serve_as_etcd(&mut server).await;
     put(&server, "kept").await;
     let (member, aside) = (server.data_dir.join("member"), dir.path().join("aside"));
+    server.explain("lost-data-while-running");
     fs::rename(&member, &aside).expect("moved away");
     assert_eq!(server.wait_for_end().await.code(), Some(5));
     says(&server.log_text(), &[text(&member), "deleted, moved or replaced"]);

@@ -220,6 +220,7 @@ fn without_data_dir(server: &Server) -> Vec<String> {
 async fn refusal_of(command: Command, log_dir: &Path) -> String {
     let mut server = Server::single(log_dir, &[]);
     let earlier = server.log_text().len();
+    server.explain("refused-start");
     server.start_by(command);
     assert_eq!(server.wait_for_end().await.code(), Some(1));
     server.log_text().split_off(earlier)

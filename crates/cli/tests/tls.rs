@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use common::certs::Certs;
-use common::{Cluster, Process, Server, free_port, http_get, quorate, quorate_ok, refuses, says, wait_for};
+use common::{Cluster, Server, free_port, http_get, quorate, quorate_ok, refuses, says, wait_for};
 use rcgen::{
     BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
     KeyUsagePurpose,
@@ -117,6 +117,7 @@ async fn clients_need_a_certificate_and_renewed_ones_count_at_once() {
     let get = || with(&other.file, &[&["get", "k"][..], &pair].concat());
     let why = String::from_utf8_lossy(&run(get()).stderr).into_owned();
     assert!(why.contains("signed by an unknown authority"), "{why}");
+    server.explain("replaced-certificate");
     other.issue("server");
     wait_for("the new certificate to be shown", async || {
         run(get()).status.success().then_some(())
@@ -376,8 +377,8 @@ async fn kubeadms_flags_start_a_member() {
             data.display()
         );
         let flags: Vec<String> = flags.split_whitespace().map(str::to_owned).collect();
-        let mut command = common::serve_command(&flags);
-        let _server = Process(command.spawn().expect("it runs"));
+        let mut server = Server::single(dir.path(), &[]);
+        server.start_by(common::serve_command(&flags));
         // The probes of the pod.
         for path in ["/livez", "/readyz", "/health?exclude=NOSPACE&serializable=true"] {
             wait_for(path, async || {
@@ -483,4 +484,14 @@ async fn each_unusable_ca_is_named_at_the_start() {
         faults.len(),
         "{log}"
     );
+}
+
+#[tokio::test]
+async fn a_certificate_that_expires_soon_is_only_a_warning() {
+    let dir = common::fresh_dir("tls-short-lived");
+    let path = dir.path().join("certs").display().to_string();
+    let said = quorate_ok(&["cert", "create", &path, "--member=n1=127.0.0.1", "--days=2"]);
+    let (mut server, _) = common::certs::Certs { dir: path, said }.server(dir.path());
+    server.start_and_serve().await;
+    says(&server.log_text(), &["warn\tthis certificate expires in"]);
 }

@@ -30,6 +30,7 @@ async fn sync_adds_before_it_removes_and_then_changes_nothing() {
     let cluster = Cluster::start("sync-replace", 2, &[]).await;
     let (kept, old, mut new) = (&cluster.servers[0], &cluster.servers[1], cluster.newcomer("n3"));
     let desired = list([kept, &new]);
+    old.explain("removed");
     let command = Command::new(QUORATE)
         .args(["member", "sync", &desired, "--endpoints", &old.url()])
         .stdout(Stdio::null())
@@ -104,6 +105,7 @@ async fn sync_shrinks_only_to_members_that_have_a_quorum() {
         &strangers["other=".len()..],
     ];
     quorate_until_ok(&[&add[..], &["--endpoints", &endpoints]].concat()).await;
+    cluster.servers[1].explain("removed");
     let shrunk = sync(&first, &endpoints, &["--shrink-from", &all, "--timeout=100s"]);
     ends(&shrunk, 0, &[]);
     let text = String::from_utf8_lossy(&shrunk.stdout);

@@ -128,6 +128,8 @@ async fn a_member_that_exited_at_a_corrupt_block_reports_it_until_its_store_is_r
             file.write_all_at(&[byte], at as u64).unwrap();
         }
     };
+    server.explain("corrupt-store");
+    server.explain("unrepairable-store");
     set_values_to(b'w');
     wait_for("the member to exit at a corrupt block", async || {
         quorate(&["get", "--prefix", "k", "--endpoints", &server.url()], None);
@@ -174,7 +176,7 @@ async fn a_suspect_member_and_a_wiped_one_are_reported() {
 
     let n3 = &mut cluster.servers[2];
     n3.kill();
-    fs::remove_dir_all(&n3.data_dir).unwrap();
+    n3.wipe();
     n3.start();
     assert_eq!(n3.wait_for_end().await.code(), Some(5));
     until_found(&cluster.servers[0], "peers", "critical", "has rejected a member").await;

@@ -1,5 +1,6 @@
 //! Real `quorate serve` processes for the tests. Nothing here sleeps for a guessed time. Every wait polls for
 //! its condition, and fails with the logs of the processes if that does not come true.
+//! A [`Judge`] follows each server, so a test that injects a fault declares it with [`Server::explain`].
 
 // Each test file uses only some of these items.
 #![allow(dead_code)]
@@ -16,12 +17,13 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{StatusRequest, StatusResponse};
-use quorate_testkit::{Random, TempDir};
+use quorate_testkit::{Judge, Random, TempDir};
 use rustix::process::{Pid, Signal, kill_process};
 use tonic::transport::{Channel, Endpoint};
 
@@ -90,6 +92,7 @@ pub struct Server {
     pub log: PathBuf,
     flags: Vec<String>,
     child: Option<Child>,
+    judge: Mutex<Judge>,
     /// The directory that goes with the server, if that has one of its own.
     dir: Option<TempDir>,
 }
@@ -122,6 +125,7 @@ impl Server {
             log: dir.join(format!("{name}.log")),
             flags: all,
             child: None,
+            judge: Mutex::new(Judge::new(name)),
             dir: None,
         }
     }
@@ -136,6 +140,21 @@ impl Server {
         self.flags.push(flag.to_owned());
     }
 
+    /// Declares a fault of `checks/harness/symptoms.txt`, before the test injects it.
+    pub fn explain(&self, fault: &str) {
+        self.judge().explain(fault);
+    }
+
+    fn judge(&self) -> MutexGuard<'_, Judge> {
+        self.judge.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Deletes the data directory of the stopped server.
+    pub fn wipe(&self) {
+        self.explain("lost-data");
+        fs::remove_dir_all(&self.data_dir).expect("a data directory");
+    }
+
     /// Starts the process without waiting until it serves.
     pub fn start(&mut self) {
         self.start_by(serve_command(&self.flags));
@@ -144,14 +163,10 @@ impl Server {
     /// Starts the process by the test's own command.
     pub fn start_by(&mut self, mut command: Command) {
         assert!(self.child.is_none(), "{} is running", self.name);
-        let log = fs::OpenOptions::new()
-            .create(true)
-            .append(true)
-            .open(&self.log)
-            .expect("a log file");
+        let log = self.judge().follow(&self.log).expect("a log file");
         let child = command
             .stdin(Stdio::null())
-            .stdout(Stdio::null())
+            .stdout(log.try_clone().expect("a log file"))
             .stderr(log)
             .spawn()
             .expect("the server starts");
@@ -203,13 +218,13 @@ impl Server {
     /// Kills the process with signal 9.
     pub fn kill(&mut self) {
         let mut child = self.child.take().expect("a running server");
-        child.kill().expect("kill -9");
-        child.wait().expect("the process is gone");
+        self.judge().kill(&mut child);
     }
 
     /// Sends SIGTERM.
     pub fn terminate(&self) {
         let pid = Pid::from_raw(self.pid() as i32).expect("a process id");
+        self.judge().signalled(Signal::TERM.as_raw());
         kill_process(pid, Signal::TERM).expect("SIGTERM");
     }
 
@@ -217,6 +232,7 @@ impl Server {
     pub fn ended(&mut self) -> Option<ExitStatus> {
         let status = self.child.as_mut()?.try_wait().expect("try_wait")?;
         self.child = None;
+        self.judge().exited(status);
         Some(status)
     }
 
@@ -276,9 +292,8 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        if let Some(mut child) = self.child.take() {
-            let _ = child.kill();
-            let _ = child.wait();
+        if self.is_running() {
+            self.kill();
         }
         if std::thread::panicking() {
             let text = self.log_text();
@@ -418,6 +433,11 @@ pub async fn run_to_end(flags: &[String]) -> (i32, String) {
         tokio::time::sleep(Duration::from_millis(20)).await;
     };
     let text = reader.join().expect("the reader").expect("standard error");
+    let mut judge = Judge::new("a server that must refuse to run");
+    judge.explain("refused-start");
+    judge.explain("rejected");
+    judge.read(&text);
+    judge.exited(status);
     (status.code().unwrap_or(-1), text)
 }
 

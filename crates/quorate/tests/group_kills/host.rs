@@ -12,6 +12,8 @@ use quorate::{
     ProposeError, State,
 };
 use serde::{Deserialize, Serialize};
+use tracing_subscriber::filter::LevelFilter;
+use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 /// Precedes each reply, since the test harness writes to the same stream.
 pub const REPLY: &str = "reply: ";
@@ -95,6 +97,8 @@ pub async fn serve(settings: Settings) {
     // A stopped process would not notice the end of its input if the test is killed.
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL)).unwrap();
+    let subscriber = tracing_subscriber::registry().with(Log).with(LevelFilter::WARN);
+    tracing::subscriber::set_global_default(subscriber).unwrap();
     let (sender, mut lines) = tokio::sync::mpsc::unbounded_channel();
     std::thread::spawn(move || {
         for line in io::stdin().lines() {
@@ -139,8 +143,24 @@ pub async fn serve(settings: Settings) {
     }
 }
 
+/// Writes events to the standard error, in the server's format.
+struct Log;
+
+impl<S: tracing::Subscriber> Layer<S> for Log {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        let mut message = String::new();
+        event.record(
+            &mut |field: &tracing::field::Field, value: &dyn std::fmt::Debug| {
+                message += &format!("{field}={value:?} ");
+            },
+        );
+        let level = event.metadata().level().as_str().to_lowercase();
+        eprintln!("{}", serde_json::json!({ "level": level, "msg": message }));
+    }
+}
+
 fn fail(id: u64, why: impl std::fmt::Display) -> ! {
-    eprintln!("host {id} failed: {why}");
+    tracing::error!("host {id} failed: {why}");
     std::process::exit(1)
 }
 

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_testkit::Judge;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::host::{REPLY, Reply, Request, Settings};
@@ -20,11 +21,14 @@ pub struct Process {
     pub settings: Settings,
     child: Mutex<Option<(Child, Calls)>>,
     next_call: AtomicU64,
+    /// It gets the log. The test notices exits by itself.
+    judge: Mutex<Judge>,
 }
 
 impl Process {
     pub fn new(settings: Settings) -> Process {
         Process {
+            judge: Mutex::new(Judge::new(&format!("host {}", settings.id))),
             settings,
             child: Mutex::default(),
             next_call: AtomicU64::default(),
@@ -39,11 +43,13 @@ impl Process {
     pub fn start(&self) {
         let mut slot = self.child();
         assert!(slot.is_none(), "the host already runs");
+        let log = self.settings.dir.with_extension("log");
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args(["--exact", TEST, "--nocapture"])
             .env(SETTINGS, serde_json::to_string(&self.settings).unwrap())
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
+            .stderr(self.judge.lock().unwrap().follow(&log).unwrap())
             .spawn()
             .unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());

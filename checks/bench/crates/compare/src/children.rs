@@ -3,11 +3,13 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::path::Path;
 use std::process::{Child, Command, ExitStatus};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use quorate_testkit::Judge;
 use rustix::process::{Pid, Signal, kill_process};
 
 /// The ids of all children that were started and not yet waited for.
@@ -43,6 +45,7 @@ fn send(id: u32, signal: Signal) {
 pub struct Process {
     child: Child,
     ended: Option<ExitStatus>,
+    judge: Option<Judge>,
 }
 
 impl Process {
@@ -51,7 +54,38 @@ impl Process {
         let mut children = alive();
         let child = command.spawn()?;
         children.insert(child.id());
-        Ok(Process { child, ended: None })
+        Ok(Process {
+            child,
+            ended: None,
+            judge: None,
+        })
+    }
+
+    /// Starts a member of Quorate, whose standard error is appended to `log`. Its exit, a panic, a repair or a logged
+    /// error fails [`verdict`](Process::verdict), or else the drop.
+    pub fn start_member(command: &mut Command, log: &Path) -> io::Result<Process> {
+        let mut judge = Judge::new(&log.to_string_lossy());
+        let mut process = Process::start(command.stderr(judge.follow(log)?))?;
+        process.judge = Some(judge);
+        Ok(process)
+    }
+
+    /// Fails if a member has shown a symptom that no signal explains.
+    pub fn verdict(&mut self) -> io::Result<()> {
+        self.ended()?;
+        self.judge.as_mut().map_or(Ok(()), Judge::verdict)
+    }
+
+    /// Asks it to exit, by closing its standard input.
+    pub fn close_input(&mut self) {
+        self.expect_exit(Signal::HUP);
+        self.child.stdin = None;
+    }
+
+    fn expect_exit(&mut self, signal: Signal) {
+        if let Some(judge) = &mut self.judge {
+            judge.signalled(signal.as_raw());
+        }
     }
 
     /// Its id.
@@ -69,8 +103,11 @@ impl Process {
         if self.ended.is_none() {
             let mut children = alive();
             self.ended = self.child.try_wait()?;
-            if self.ended.is_some() {
+            if let Some(status) = self.ended {
                 children.remove(&self.child.id());
+                if let Some(judge) = &mut self.judge {
+                    judge.exited(status);
+                }
             }
         }
         Ok(self.ended)
@@ -79,6 +116,9 @@ impl Process {
     /// Sends a signal, unless it has ended.
     pub fn signal(&mut self, signal: Signal) -> io::Result<()> {
         if self.ended()?.is_none() {
+            if ![Signal::STOP, Signal::CONT].contains(&signal) {
+                self.expect_exit(signal);
+            }
             send(self.child.id(), signal);
         }
         Ok(())
@@ -146,6 +186,22 @@ mod tests {
         assert!(ended.is_err());
         let id = receiver.recv().expect("sent before the panic");
         assert!(!std::path::Path::new(&format!("/proc/{id}")).exists());
+    }
+
+    #[test]
+    fn a_member_may_be_killed_but_may_not_exit_or_log_an_error() {
+        let dir = quorate_testkit::TempDir::new();
+        let start = |script| {
+            Process::start_member(Command::new("sh").args(["-c", script]), &dir.path().join("log")).unwrap()
+        };
+        drop(start("exec sleep 600"));
+        let mut member = start("echo 00:00Z ERROR broken >&2; exit 3");
+        member.wait(Duration::from_secs(60)).unwrap();
+        let findings = member.verdict().unwrap_err().to_string();
+        assert!(
+            findings.contains("broken") && findings.contains("code 3"),
+            "{findings}"
+        );
     }
 
     #[test]

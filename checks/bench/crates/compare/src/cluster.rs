@@ -151,8 +151,11 @@ impl Cluster {
                 command.env_remove(&*name);
             }
         }
-        let process = Process::start(&mut command)
-            .with_context(|| format!("cannot start {}", self.system.binary.display()))?;
+        let process = match self.system.kind {
+            Kind::Quorate => Process::start_member(&mut command, &node.log),
+            Kind::Etcd | Kind::Floor => Process::start(&mut command),
+        };
+        let process = process.with_context(|| format!("cannot start {}", self.system.binary.display()))?;
         node.process = Some(process);
         Ok(())
     }
@@ -238,12 +241,13 @@ impl Cluster {
         process::device_written(&self.dir)
     }
 
-    /// Fails if a member has ended, with what it said.
+    /// Fails if a member has ended, or if one of Quorate has panicked, repaired itself or logged an error.
     pub fn check(&mut self) -> Result<()> {
         for (k, node) in self.nodes.iter_mut().enumerate() {
             let Some(process) = &mut node.process else {
                 continue;
             };
+            process.verdict()?;
             if let Some(status) = process.ended()? {
                 bail!(
                     "{} n{} ended ({status}): {}",

@@ -121,8 +121,13 @@ impl<'a> Cluster<'a> {
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(File::options().create(true).append(true).open(self.log(host))?);
-        let mut process = Process::start(&mut command)
-            .with_context(|| format!("cannot start {}", command.get_program().display()))?;
+        let process = if self.system.is_quorate() {
+            Process::start_member(&mut command, &self.log(host))
+        } else {
+            Process::start(&mut command)
+        };
+        let mut process =
+            process.with_context(|| format!("cannot start {}", command.get_program().display()))?;
         let output = BufReader::new(process.child().stdout.take().expect("it is piped"));
         let (sender, answers) = mpsc::channel();
         std::thread::spawn(move || {
@@ -156,14 +161,18 @@ impl<'a> Cluster<'a> {
             && let Some(host) = self.hosts.first_mut()
         {
             // A profiler writes its results when the host exits by itself.
-            drop(host.process.child().stdin.take());
+            host.process.close_input();
             host.process.wait(self.setup.options.timeout)?;
         }
-        self.hosts.clear();
+        let verdicts: Vec<_> = self
+            .hosts
+            .drain(..)
+            .map(|mut host| host.process.kill().and_then(|()| host.process.verdict()))
+            .collect();
         if !self.setup.options.keep {
             fs::remove_dir_all(&self.dir)?;
         }
-        Ok(())
+        Ok(verdicts.into_iter().collect::<Result<(), _>>()?)
     }
 
     pub fn pid(&self, host: usize) -> u32 {

@@ -62,7 +62,7 @@ impl State for Counter {
 pub fn run(options: HostOptions) -> Result<()> {
     // The end of the input is not enough: a host may be stopped, or busy with a command.
     set_parent_process_death_signal(Some(Signal::KILL))?;
-    let log = tracing_subscriber::fmt().with_writer(io::stderr);
+    let log = tracing_subscriber::fmt().with_ansi(false).with_writer(io::stderr);
     log.with_max_level(LevelFilter::WARN).init();
 
     let (executor, own);
