@@ -2,7 +2,8 @@
 
 `record` runs a released binary with data of all three protocols, and packs those files together with the responses that it gave.
 `check` starts the current binary on each of them and expects the same responses. From 0.2.0 on, the fixtures also have repairs,
-lease checkpoints, the service catalog, and keyspaces with their own histories.
+lease checkpoints, the service catalog, and keyspaces with their own histories. From 0.3.0 on, they have the cluster's history and
+every kind of kept data, and `witnessed` adds a witness's record and encrypted backups.
 """
 
 import base64
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from checks import harness
-from checks.compat import repaired
+from checks.compat import repaired, witnessed
 from checks.harness import Place, environment, free_ports, member_flags
 from checks.interop.backups import b64, wait_for
 from checks.zookeeper.wire import Connection, Op, Reply, Request
@@ -26,7 +27,7 @@ EVERYTHING = {"key": b64("app/"), "range_end": b64("app0")}
 YEAR = 365 * 24 * 3600
 OPEN_ACL = [(31, "world", "anyone")]
 # Only the data directory has these, since they are not replicated.
-LOCAL = ("history", "events", "repairs", "kept files")
+LOCAL = ("history", "events", "repairs", "kept files", "history ID", "kept data")
 # A restore gives every lease its full TTL.
 CHECKPOINTED_LEASE, CHECKPOINTED_SECONDS = 8, 60
 CHECKPOINTS = "--feature-gates=LeaseCheckpoint=true"
@@ -39,6 +40,8 @@ class Member:
         self.binary, self.home, self.token = binary, home, ""
         # Whether the data has the formats that 0.2.0 added.
         self.is_extended = not version.startswith("0.1.")
+        # The same for 0.3.0.
+        self.has_histories = not version.startswith(("0.1.", "0.2."))
         self.client, self.peer, self.zookeeper, self.consul = (f"127.0.0.1:{port}" for port in free_ports(4))
 
     def identity(self, data: str) -> list[str]:
@@ -48,14 +51,14 @@ class Member:
     def place(self, data: str) -> Place:
         return Place(f"http://{self.client}", f"http://{self.peer}", data)
 
-    def run(self, *arguments: str) -> str:
+    def run(self, *arguments: str, codes: tuple[int, ...] = (0,)) -> str:
         done = subprocess.run([self.binary, *arguments], cwd=self.home, env=environment(), capture_output=True, text=True, timeout=300)
-        if done.returncode != 0:
+        if done.returncode not in codes:
             raise RuntimeError(f"quorate {' '.join(arguments)}: {done.stderr}")
         return done.stdout
 
-    def run_as_root(self, *arguments: str) -> str:
-        return self.run(*arguments, f"--endpoints={self.client}", "--user=root:secret", "--command-timeout=60s")
+    def run_as_root(self, *arguments: str, codes: tuple[int, ...] = (0,)) -> str:
+        return self.run(*arguments, f"--endpoints={self.client}", "--user=root:secret", "--command-timeout=60s", codes=codes)
 
     @contextlib.contextmanager
     def serving(self, data: str, *flags: str) -> Iterator[None]:
@@ -171,7 +174,17 @@ def read(member: Member) -> dict[str, Any]:
             "repairs": member.http("POST", f"{admin}/repairs", {})["members"][0]["repairs"],
             "kept files": [name for name in repaired.KEPT if (member.home / "data" / name).exists()],
         }
+    if member.has_histories:
+        report = member.http("POST", f"{admin}/repairs", {})["members"][0]
+        names = sorted(Path(it["path"]).name for it in report["kept"])
+        responses |= {"history ID": report["history_id"], "kept data": {name: kept_keys(member, name) for name in names}}
     return responses
+
+
+def kept_keys(member: Member, name: str) -> list[Any]:
+    """The versions that `quorate diff` finds only in this kept data. It exits with 1 if there are any."""
+    lines = member.run_as_root("diff", f"data/{name}", "--all", "-w", "json", codes=(0, 1)).splitlines()
+    return [json.loads(line) for line in lines[:-1]]
 
 
 def record(version: str, binary: Path, fixture: Path) -> None:
@@ -179,7 +192,7 @@ def record(version: str, binary: Path, fixture: Path) -> None:
         home = Path(name)
         member = Member(binary, home, version)
         if member.is_extended:
-            repaired.make(binary, home, member.place("data"))
+            repaired.make(binary, home, member.place("data"), member.has_histories)
             with member.serving("data", "--backup-to=archive", "--zookeeper-retention=1s", "--consul-retention=1s"):
                 write(member)
                 write_extended(member)
@@ -190,8 +203,12 @@ def record(version: str, binary: Path, fixture: Path) -> None:
                 wait_for("a lease checkpoint", lambda: seconds_used(member) > 1.5 * CHECKPOINTED_SECONDS)
             else:
                 write(member)
+            if member.has_histories:
+                member.etcd("kv/deleterange", key=b64("pivot"))
             write_last(member)
             expected = read(member)
+            if member.has_histories and not (expected["history ID"] and sum(map(bool, expected["kept data"].values())) == 3):
+                raise RuntimeError(f"the history or kept data is missing: {expected['kept data']}")
             revision = member.http("POST", f"{member.client}/v3/kv/range", EVERYTHING)["header"]["revision"]
             member.run_as_root("snapshot", "save", "snapshot.db")
 
@@ -203,6 +220,8 @@ def record(version: str, binary: Path, fixture: Path) -> None:
             wait_for("the archive", is_archived)
             wait_for("the event log", lambda: len(json.loads((home / "data/events").read_text())["records"]) >= len(expected["events"]))
             wait_for("the journal", (home / "data/journal").exists)
+        if member.has_histories:
+            witnessed.record(binary, home / "witnessed")
         (home / "expected.json").write_text(json.dumps(expected, indent=1))
         with tarfile.open(fixture, "w:xz") as packed:
             for entry in sorted(home.iterdir()):
@@ -240,6 +259,8 @@ def check(version: str, fixture: Path, binary: Path) -> tuple[str, list[str]]:
                         wait_for("the diagnostics", lambda: not differences(read(member), expected, local))
                 subjects = tuple(subject for subject in expected if data == "data" or subject not in LOCAL)
                 problems += [f"{data}: {difference}" for difference in differences(read(member), expected, subjects)]
+        if member.has_histories:
+            problems += witnessed.check(binary, home / "witnessed")
     return f"{len(expected)} responses from the data directory, {len(expected) - len(local)} from each backup", problems
 
 

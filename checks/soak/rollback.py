@@ -2,9 +2,10 @@
 
 Clients of all three protocols work throughout, and leaders are killed in between. The history that the older
 version reads from the backup must have every acknowledged write. Services are checked from the first upgrade on; with version 0.1.2,
-which has no catalog, they can be registered only after finalization.
+which has no catalog, they can be registered only after finalization. If this version adds no feature level, there is nothing to finalize.
 """
 
+import json
 import subprocess
 from pathlib import Path
 
@@ -17,7 +18,7 @@ from checks.soak.services import CHECK_NETWORKS, Services
 
 
 class Rollback(Campaign):
-    release: str = "0.2.0"
+    release: str = "0.3.0"
     has_all_ports = True
 
     @property
@@ -31,7 +32,10 @@ class Rollback(Campaign):
             try:
                 self.begin_load()
                 self.roll(self.binary, "upgrade")
-                self.expect_state("reversible")
+                # After a premature finalization the levels would be equal too, but the rollback would fail.
+                status = json.loads(run(*self.upgrade_command("status")))
+                adds_level = status["level"] < status["supported_level"]
+                self.expect_state("reversible" if adds_level else "finalized")
                 services = Services(cluster, self.load)
                 if self.release_has_services:
                     services.start()
@@ -41,7 +45,10 @@ class Rollback(Campaign):
                 self.verdicts.add(True, f"from {self.release} to this version and back, with progress of all clients at every step")
                 self.check_released_backup(released)
                 self.roll(self.binary, "upgrade")
-                self.finalize(released)
+                if adds_level:
+                    self.finalize(released)
+                else:
+                    print(f"Finalization is not checked: {self.release} has the same feature level, {status['level']}.")
                 if not self.release_has_services:
                     services.start()
                     self.verdicts.add(True, "registering a service works after finalization")
