@@ -297,6 +297,7 @@ async fn two_damaged_members_of_five_are_repaired() {
 fn forge(server: &Server) {
     /// The generator polynomial of CRC32C. Adding it to a message does not change the checksum.
     const POLYNOMIAL: [u8; 5] = [0xf1, 0x76, 0xec, 0x05, 0x01];
+    server.explain("corrupt-store");
     let path = server.data_dir.join("store");
     let mut bytes = fs::read(&path).unwrap();
     let at = bytes
