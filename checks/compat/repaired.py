@@ -83,6 +83,8 @@ def make(binary: Path, home: Path, own: Place, has_histories: bool) -> None:
                 member.judge.explain("divergence")
             diverge(home / own.data_dir, random.Random(0))
             first.start()
+            # This rewrites the changed page, so that only a comparison can find it.
+            wait_for("the defragmentation", lambda: post(first, "v3/maintenance/defragment") is not None and not has_repaired("store", 2))
             wait_for("the outvoting", lambda: post(members[1], "admin/v1/scrub") and has_repaired("store", 2))
 
         recover_from(first)
