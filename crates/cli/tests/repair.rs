@@ -342,6 +342,17 @@ async fn an_upgraded_member_verifies_its_store_once_even_if_that_was_interrupted
 }
 
 #[tokio::test]
+async fn a_scrub_does_not_stop_a_single_member_whose_damage_is_not_cached() {
+    let mut server = single("repair-uncached", &[]).await;
+    put_value(std::slice::from_ref(&server)).await;
+    server.kill();
+    flip(&server);
+    server.start_and_serve().await;
+    says(&run("scrub", &server).1, &["DAMAGED n1", "its store is damaged"]);
+    quorate_until_ok(&["put", "other", "1", "--endpoints", &server.url()]).await;
+}
+
+#[tokio::test]
 async fn a_single_member_resumes_its_scrub_and_only_reports_damage() {
     let mut server = single("repair-single", &[]).await;
     put_value(std::slice::from_ref(&server)).await;

@@ -70,6 +70,10 @@ fn describe(absence: Absence) -> &'static str {
 /// Compares the members' stores. Tries again for a while if voters are missing and no majority agrees: links between
 /// members may not be up yet.
 async fn compare(cluster: &Cluster) -> Result<Audit, Error> {
+    // Hashing would read the damage that a scrub has found, which stops a member that cannot be repaired.
+    if cluster.repairs().history.read(|saved| saved.damage.is_some()) && !cluster.can_repair_store() {
+        return Err(Error::Internal("its store is damaged".to_owned()));
+    }
     let until = Instant::now() + cluster.member.cut_off_after();
     let is_decided = |audit: &Audit| !audit.confirmed.is_empty() || has_all_voters(cluster, audit);
     let audit = loop {
