@@ -1,0 +1,397 @@
+//! The whole store, with a cache that is smaller than its data. One thread applies a [`History`], one runs the jobs,
+//! one scrubs, and the others read. Every result is checked. So are crash images, snapshots and a restart at the end.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex};
+
+use quorate_base::{Digest, Index, Job, LogId, SnapshotReader, StateMachine};
+use quorate_kv::{Kv, Options, ReadView, ScrubPosition};
+use quorate_marks::reached;
+use scheduled::sync::mpsc;
+use scheduled::thread;
+
+use super::history::{Batch, History, read_to_end};
+use super::{Progress, on_threads};
+use crate::disk::ScheduledDisk;
+use crate::member::gate::list_threads::ListThreads;
+use crate::member::store::shared_kv::SharedKv;
+use crate::random::{below, magnitude, one_in, pause, pick};
+use crate::scheduler::without_waiting;
+
+const READS: usize = 24;
+
+struct Member {
+    history: History,
+    disk: Arc<ScheduledDisk>,
+    kv: SharedKv,
+    may_fill: bool,
+    /// The longest pause of a thread, in microseconds.
+    pace: usize,
+    jobs_begun: AtomicUsize,
+    jobs_ended: Progress,
+    is_job_running: AtomicBool,
+    restores: AtomicUsize,
+    /// Reads that may still begin. Each job and batch adds some, so that long stalls do not multiply the work.
+    reads: AtomicUsize,
+    is_done: AtomicBool,
+    has_reader_written: AtomicBool,
+    /// Crash images, each with what `durable` had claimed before it.
+    images: Mutex<Vec<(Index, Arc<ScheduledDisk>)>>,
+    snapshots: Mutex<Vec<(LogId, Vec<u8>)>>,
+}
+
+/// What a reader keeps open while the store moves on.
+enum Held {
+    View(Box<ReadView>),
+    Stream(Box<dyn SnapshotReader>, Vec<u8>),
+    Digest(Digest),
+}
+
+fn options() -> Options {
+    let flush_bytes = pick(&[2, 12, 40]) << 10;
+    Options {
+        flush_bytes,
+        backlog_bytes: 4 * flush_bytes,
+        cache_bytes: pick(&[16, 64, 128, 256]) << 10,
+        recent_bytes: pick(&[2, 64]) << 10,
+        recent_share: pick(&[2, 16]),
+        recent_from: pick(&[4, 20, 1000]),
+        compact_chunk: pick(&[3, 1000]),
+        slack_bytes: pick(&[64, 256]) << 10,
+        ..Options::default()
+    }
+}
+
+impl Member {
+    /// Takes a crash image whenever a thread is the first to see a new durable index, and at some other times.
+    fn observe(&self, kv: &Kv) {
+        let durable = kv.durable();
+        assert!(durable <= kv.applied().index, "more is durable than applied");
+        let mut images = self.images.lock().unwrap();
+        let is_new = images.iter().all(|(claimed, _)| *claimed < durable);
+        reached!(
+            "schedules.store.durable_before_job_ended",
+            is_new && self.is_job_running.load(Relaxed)
+        );
+        if is_new || one_in(100) {
+            images.push((durable, self.disk.crash_image()));
+        }
+    }
+
+    /// Returns whether there was a job.
+    fn poll(&self, jobs: &mpsc::Sender<Job>, urgent: bool) -> bool {
+        let mut kv = self.kv.write();
+        let job = kv.job(urgent);
+        self.observe(&kv);
+        // These compute with counters that the job changes, and must not overflow.
+        let _ = (kv.size(), kv.write_pressure());
+        drop(kv);
+        let Some(job) = job else { return false };
+        self.jobs_begun.fetch_add(1, Relaxed);
+        jobs.send(job).unwrap();
+        true
+    }
+
+    fn wait_for_jobs(&self) {
+        self.jobs_ended.wait_for(self.jobs_begun.load(Relaxed));
+    }
+
+    fn restore(&self, at: LogId, mut snapshot: &[u8]) {
+        self.disk.device.is_full.store(false, Relaxed);
+        let mut kv = self.kv.take().unwrap();
+        reached!(
+            "schedules.store.restore_during_job",
+            self.is_job_running.load(Relaxed)
+        );
+        kv.restore(at, &mut snapshot).expect("a restore succeeds");
+        assert_eq!(kv.durable(), at.index);
+        self.observe(&kv);
+        self.restores.fetch_add(1, Relaxed);
+        self.kv.put(kv);
+    }
+
+    fn apply_log(&self, jobs: &mpsc::Sender<Job>) {
+        let defragment_odds = pick(&[8, 30, 1000]);
+        for batch in &self.history.batches[1..] {
+            match &batch.snapshot {
+                Some(snapshot) => self.restore(batch.last, snapshot),
+                None => apply(&self.kv, batch),
+            }
+            self.kv.publish();
+            self.reads.store(READS, Relaxed);
+            if one_in(defragment_odds) {
+                self.kv.read().defragment();
+            }
+            for _ in 0..1 + below(4) {
+                self.poll(jobs, one_in(8));
+                if self.kv.read().backlog() | one_in(4) {
+                    self.wait_for_jobs()
+                } else {
+                    pause(self.pace)
+                }
+                if self.may_fill && one_in(3) {
+                    self.disk.device.is_full.store(one_in(3), Relaxed);
+                }
+            }
+        }
+        self.disk.device.is_full.store(false, Relaxed);
+        self.is_done.store(true, Relaxed);
+    }
+
+    /// Runs the remaining jobs, after the last reader has gone.
+    fn settle(&self, jobs: &mpsc::Sender<Job>) {
+        let defragmentation = one_in(8).then(|| self.kv.read().defragment());
+        self.wait_for_jobs();
+        // After a full disk, the store declines once.
+        while self.poll(jobs, false) || self.poll(jobs, true) {
+            self.wait_for_jobs();
+        }
+        let kv = self.kv.read();
+        assert_eq!(
+            kv.durable(),
+            kv.applied().index,
+            "the jobs ended before everything was durable"
+        );
+        assert!(
+            kv.physically_compacted(kv.compacted_revision()),
+            "a compaction never ended"
+        );
+        assert!(
+            !kv.is_defragmenting() && defragmentation.is_none_or(|it| it.end().is_some()),
+            "a defragmentation never ended"
+        );
+        self.history.check_all(&kv);
+    }
+
+    fn run_job(&self, job: Job) {
+        self.reads.store(READS, Relaxed);
+        self.is_job_running.store(true, Relaxed);
+        job().expect("a job succeeds");
+        self.is_job_running.store(false, Relaxed);
+        self.jobs_ended.advance();
+    }
+
+    fn scrub(&self) {
+        let mut position = ScrubPosition::default();
+        while !self.is_done.load(Relaxed) {
+            let scrubber = self.kv.try_read().map(|kv| kv.scrubber());
+            let jobs = self.jobs_begun.load(Relaxed) + below(8);
+            pause(self.pace);
+            while self.jobs_begun.load(Relaxed) < jobs && !self.is_done.load(Relaxed) {
+                pause(self.pace);
+            }
+            let Some(scrubber) = scrubber else { continue };
+            reached!(
+                "schedules.store.scrub_during_job",
+                self.is_job_running.load(Relaxed)
+            );
+            let limit = below(100_000) as u64;
+            match scrubber
+                .step(&position, |bytes| bytes >= limit)
+                .expect("a scrub finds no damage")
+            {
+                Some(step) => position = step.next.unwrap_or_default(),
+                None => reached!("schedules.store.scrub_of_replaced_store"),
+            }
+        }
+    }
+
+    fn read(&self) {
+        let (mut held, close_odds) = (Vec::new(), pick(&[2, 6]));
+        while !self.is_done.load(Relaxed) {
+            pause(self.pace);
+            if let Some(kv) = self.kv.try_read() {
+                self.observe(&kv);
+            }
+            // The last few are spread out, so that some fall late in a long job.
+            let left = self.reads.load(Relaxed);
+            if below(READS * READS) > left * left {
+                continue;
+            }
+            self.reads.store(left.saturating_sub(1), Relaxed);
+            if held.len() <= below(3) || one_in(4) {
+                held.extend(
+                    self.open()
+                        .map(|(batch, it)| (batch, it, self.restores.load(Relaxed))),
+                );
+                continue;
+            }
+            let (batch, mut it, restores) = held.swap_remove(below(held.len()));
+            reached!(
+                "schedules.store.read_across_restore",
+                restores < self.restores.load(Relaxed)
+            );
+            if one_in(close_odds) {
+                self.close(batch, it);
+            } else {
+                self.advance(batch, &mut it);
+                held.push((batch, it, restores));
+            }
+        }
+        held.into_iter().for_each(|(batch, it, _)| self.close(batch, it));
+        self.has_reader_written
+            .fetch_or(self.disk.was_written_by_this_thread(), Relaxed);
+    }
+
+    /// Makes a short read, or begins a long one.
+    fn open(&self) -> Option<(&Batch, Held)> {
+        let kv = self.kv.try_read()?;
+        let batch = self.history.batch_of(&kv);
+        let request = self.history.request(batch);
+        match below(12) {
+            0..4 => return Some((batch, Held::View(kv.read_view().into()))),
+            4 => return Some((batch, Held::Stream(kv.snapshot().unwrap(), Vec::new()))),
+            5 => return Some((batch, Held::Digest(kv.digest().unwrap()))),
+            6 => self.history.check_events(&kv),
+            7 | 8 => drop(self.history.check_range(batch, &request, kv.range(&request))),
+            _ => {
+                let view = kv.read_view_for(&request)?;
+                drop(kv);
+                self.history.check_range(batch, &request, view.range(&request));
+            }
+        }
+        None
+    }
+
+    fn advance(&self, batch: &Batch, held: &mut Held) {
+        match held {
+            Held::View(view) => {
+                let mut next = Some(self.history.request(batch));
+                while let Some(request) = next {
+                    let read = || view.range_with(&ListThreads::new(), &request);
+                    let found = without_waiting("a read", read);
+                    next = self
+                        .history
+                        .check_range(batch, &request, found)
+                        .filter(|_| one_in(2));
+                }
+            }
+            Held::Stream(stream, bytes) => bytes.extend_from_slice(
+                &stream
+                    .read_chunk(magnitude(50_000))
+                    .expect("a snapshot is readable"),
+            ),
+            Held::Digest(_) => {}
+        }
+    }
+
+    fn close(&self, batch: &Batch, held: Held) {
+        reached!(
+            "schedules.store.closed_during_job",
+            self.is_job_running.load(Relaxed)
+        );
+        match held {
+            Held::Stream(mut stream, bytes) if one_in(3) => {
+                let bytes = read_to_end(&mut *stream, bytes);
+                self.snapshots.lock().unwrap().push((batch.last, bytes));
+            }
+            Held::Digest(digest) if one_in(3) => batch.check_digest(digest),
+            _ => {}
+        }
+    }
+
+    /// Opens a disk. With `is_thorough`, it also reads and scrubs everything.
+    fn restart(&self, disk: Arc<ScheduledDisk>, durable: Index, is_thorough: bool) {
+        let kv = Kv::open(disk, Options::default()).expect("the store opens again");
+        assert!(
+            kv.applied().index >= durable,
+            "{durable} was durable, but a restart finds {}",
+            kv.applied()
+        );
+        assert!(!kv.was_damaged(), "the store was marked as damaged");
+        if is_thorough {
+            self.history.check_all(&kv);
+            let mut next = Some(ScrubPosition::default());
+            while let Some(position) = next {
+                next = kv
+                    .scrubber()
+                    .step(&position, |_| false)
+                    .expect("a scrub finds no damage")
+                    .unwrap()
+                    .next;
+            }
+        }
+    }
+}
+
+fn apply(kv: &SharedKv, batch: &Batch) {
+    for (at, command, expected) in &batch.entries {
+        let found = kv.write().apply(*at, command);
+        assert!(found == *expected, "entry {at} has the wrong result: {found:?}");
+    }
+}
+
+/// Up to `count` of the items.
+fn sample<T>(items: &Mutex<Vec<T>>, count: usize) -> Vec<T> {
+    let mut items = items.lock().unwrap();
+    (1..=items.len())
+        .rev()
+        .take(count)
+        .map(|len| items.swap_remove(below(len)))
+        .collect()
+}
+
+pub fn run() {
+    let disk = Arc::new(ScheduledDisk::default());
+    let member = Member {
+        history: History::generate(),
+        kv: SharedKv::new(Kv::open(disk.clone(), options()).unwrap()),
+        disk: disk.clone(),
+        may_fill: one_in(4),
+        pace: pick(&[5000, 20_000, 50_000]),
+        jobs_begun: AtomicUsize::new(0),
+        jobs_ended: Progress::default(),
+        is_job_running: AtomicBool::new(false),
+        restores: AtomicUsize::new(0),
+        reads: AtomicUsize::new(0),
+        is_done: AtomicBool::new(false),
+        has_reader_written: AtomicBool::new(false),
+        images: Mutex::default(),
+        snapshots: Mutex::default(),
+    };
+    apply(&member.kv, &member.history.batches[0]);
+    member.run_job(member.kv.write().job(true).expect("a flush"));
+    member.jobs_begun.store(1, Relaxed);
+    disk.device.sync_time.store(pick(&[0, 1000, 20_000]), Relaxed);
+    thread::scope(|scope| {
+        let (jobs, queued) = mpsc::channel();
+        scope.spawn(|| queued.into_iter().for_each(|job| member.run_job(job)));
+        on_threads(4 + below(2), &|number| match number {
+            0 => member.apply_log(&jobs),
+            1 => member.scrub(),
+            _ => member.read(),
+        });
+        member.settle(&jobs);
+    });
+
+    // A scrub may outlive the store.
+    let (durable, scrubber) = {
+        let kv = member.kv.read();
+        (kv.durable(), kv.scrubber())
+    };
+    on_threads(2, &|number| match number {
+        0 => drop(member.kv.take()),
+        _ => drop(
+            scrubber
+                .step(&ScrubPosition::default(), |_| true)
+                .expect("a scrub finds no damage"),
+        ),
+    });
+    member.restart(disk, durable, true);
+    for (number, (durable, image)) in sample(&member.images, 4).into_iter().enumerate() {
+        reached!("schedules.store.crash_image");
+        member.restart(image, durable, number == 0);
+    }
+    for (at, snapshot) in sample(&member.snapshots, 1) {
+        reached!("schedules.store.snapshot_restored");
+        let mut kv = Kv::open(Arc::new(ScheduledDisk::default()), Options::default()).unwrap();
+        kv.restore(at, &mut &snapshot[..])
+            .expect("a snapshot can be restored");
+        member.history.check_all(&kv);
+    }
+    // Last, so that any damage that this has caused is reported instead.
+    assert!(
+        !member.has_reader_written.load(Relaxed),
+        "a reader wrote to the disk"
+    );
+}
