@@ -13,7 +13,7 @@ from pathlib import Path
 from checks.schedules.sources import HERE, TARGET, Unsupported, prepare
 
 # The schedules of each scenario in a short run.
-SCENARIOS = {"queue": 3000, "pool": 2000, "workers": 1000, "executor": 2000, "shared-kv": 300, "layers": 3000, "counters": 100, "store": 100}
+SCENARIOS = {"queue": 3000, "pool": 2000, "workers": 1000, "executor": 2000, "shared-kv": 100, "layers": 2000, "counters": 50, "jobs": 100, "store": 40}
 
 
 def build(lint: bool) -> None:

@@ -48,6 +48,7 @@ struct Content {
     blocks: BTreeMap<u64, Block>,
     /// How many syncs have begun.
     syncs: u64,
+    writes: u64,
 }
 
 fn thread_bit() -> usize {
@@ -55,6 +56,12 @@ fn thread_bit() -> usize {
 }
 
 impl ScheduledDisk {
+    /// Changes whenever the file of this name is written or replaced.
+    pub fn version_of(&self, name: &str) -> (usize, u64) {
+        let file = &self.names.lock().unwrap()[name];
+        (Arc::as_ptr(file).addr(), file.content.lock().unwrap().writes)
+    }
+
     pub fn was_written_by_this_thread(&self) -> bool {
         self.device.writers.load(Relaxed) & thread_bit() != 0
     }
@@ -190,6 +197,7 @@ impl DiskFile for File {
             point();
             self.check_space()?;
             let mut content = self.content.lock().unwrap();
+            content.writes += 1;
             content.len = content.len.max(offset + part.end as u64);
             let block = content
                 .blocks

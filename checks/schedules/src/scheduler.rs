@@ -46,6 +46,8 @@ pub struct Stalling {
     stall_odds: usize,
     favorite_odds: usize,
     max_stall: usize,
+    /// The other threads then run at full speed, so that a whole flush fits into a stall.
+    stalls_one_at_a_time: bool,
     has_spurious_wakeups: bool,
     places: Vec<Place>,
     /// By thread.
@@ -81,6 +83,9 @@ impl Stalling {
             (site.file().len() * 4099 + site.line() as usize) * 131 + site.column() as usize
         });
         self.last_sites[thread] = site;
+        if self.stalls_one_at_a_time && !self.stalled.is_empty() {
+            return;
+        }
         let place = &mut self.places[((last * 8191 + site) * 61 + thread) % PLACES];
         place.visits += 1;
         let visits = place.visits as usize;
@@ -103,7 +108,7 @@ impl Stalling {
             if !self.stalled.is_empty() && one_in(4) {
                 self.stalled.swap_remove(below(self.stalled.len()));
             }
-            let length = magnitude(self.max_stall).max(magnitude(self.max_stall));
+            let length = pick(&[magnitude(self.max_stall), below(self.max_stall)]);
             self.stalled.push((thread, world.now + length as u64));
         }
     }
@@ -154,7 +159,8 @@ impl Scheduler for Stalling {
             switch_odds: pick(&[2, 10, 100, 1000]),
             stall_odds: pick(&[2, 6, 30]),
             favorite_odds: pick(&[4, 15, 60]),
-            max_stall: pick(&[300, 5000, 50_000]),
+            max_stall: pick(&[500, 10_000, 40_000]),
+            stalls_one_at_a_time: one_in(2),
             has_spurious_wakeups: one_in(4),
             places: vec![Place::default(); PLACES],
             ..Stalling::default()

@@ -16,6 +16,7 @@ use crate::scheduler::idle_time;
 
 /// The longest delay that one piece of work may cause: the standby thread's interval and its grace period.
 const HANDOVER: Duration = Duration::from_millis(26);
+const PLACEMENTS: [Placement; 3] = [Placement::Inline, Placement::Inline, Placement::Parallel];
 
 #[derive(Default)]
 struct Ticket {
@@ -40,12 +41,12 @@ struct Clients {
 
 impl Clients {
     fn submit(&self, blocks: bool) -> Arc<Ticket> {
+        self.submit_to(pick(&PLACEMENTS), one_in(3), blocks)
+    }
+
+    fn submit_to(&self, placement: Placement, is_pooled: bool, blocks: bool) -> Arc<Ticket> {
         let (ticket, slow) = (Arc::new(Ticket::default()), self.slow.clone());
-        let (own, placement) = (
-            ticket.clone(),
-            pick(&[Placement::Inline, Placement::Inline, Placement::Parallel]),
-        );
-        let is_pooled = one_in(3);
+        let own = ticket.clone();
         let work = move || {
             assert_eq!(own.begun.advance(), 0, "work ran twice");
             if blocks {
@@ -102,6 +103,18 @@ impl Clients {
         self.promptly(|| ticket.woken.wait_for(1));
     }
 
+    /// Blocks all four threads of a pooled queue. Further work must run as soon as one of them is free.
+    fn saturate(&self) {
+        let placement = pick(&PLACEMENTS);
+        let blocked = [(); 4].map(|()| self.submit_to(placement, true, true));
+        blocked.iter().for_each(|ticket| ticket.begun.wait_for(1));
+        let waiting = self.submit_to(placement, true, false);
+        pause(100_000);
+        blocked[below(4)].released.advance();
+        self.finish(&waiting);
+        blocked.iter().for_each(|ticket| self.finish(ticket));
+    }
+
     fn step(&self) {
         match below(8) {
             0 => pause(200_000),
@@ -135,6 +148,9 @@ pub fn run() {
     let taken_over = std::pin::pin!(clients.spawner.taken_over());
     if one_in(2) {
         clients.spawner.limit_delay(Duration::ZERO);
+    }
+    if one_in(4) {
+        clients.saturate();
     }
     // Each blocks at most one thread, and pooled work has four.
     on_threads(1 + below(3), &|_| (0..below(7)).for_each(|_| clients.step()));

@@ -14,6 +14,19 @@ use crate::disk::ScheduledDisk;
 use crate::random::{below, magnitude, one_in, pick};
 use crate::testkit::store::Model;
 
+/// The size of a workload, and in one of how many batches its rare events happen.
+pub struct Shape {
+    /// From 12 to 128, which fit into one transaction.
+    pub keys: usize,
+    pub max_value: usize,
+    pub batches: usize,
+    pub readers: usize,
+    pub restore_odds: usize,
+    pub defragment_odds: usize,
+    pub scrub_odds: usize,
+    pub may_fill: bool,
+}
+
 pub struct Batch {
     pub entries: Vec<(LogId, Bytes, Result<Applied, Error>)>,
     pub last: LogId,
@@ -47,16 +60,15 @@ pub fn read_to_end(stream: &mut dyn SnapshotReader, mut bytes: Vec<u8>) -> Vec<u
 }
 
 impl History {
-    pub fn generate() -> History {
+    pub fn generate(shape: &Shape) -> History {
         let mut history = History {
             batches: Vec::new(),
             model: Model::default(),
-            keys: pick(&[60, 128]),
-            max_value: pick(&[1500, 3000]),
+            keys: shape.keys,
+            max_value: shape.max_value,
             reference: Kv::open(Arc::new(ScheduledDisk::default()), Options::default()).unwrap(),
         };
-        let has_restores = one_in(3);
-        for number in 0..30 {
+        for number in 0..shape.batches {
             let mut entries = Vec::new();
             for _ in 0..1 + below(3) {
                 let at = LogId::new(1, history.reference.applied().index.get() + 1);
@@ -69,7 +81,7 @@ impl History {
                 history.reference.apply_without_output(at, &bytes);
                 entries.push((at, bytes, history.model.apply(at, &command)));
             }
-            let (kv, is_restored) = (&history.reference, number > 0 && has_restores && one_in(12));
+            let (kv, is_restored) = (&history.reference, number > 0 && one_in(shape.restore_odds));
             history.batches.push(Batch {
                 entries,
                 last: kv.applied(),

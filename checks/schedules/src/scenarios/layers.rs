@@ -224,6 +224,15 @@ impl Stack {
     }
 
     fn crash(&self) {
+        let synced = self.record().synced;
+        if self.may_fill
+            && self
+                .backend
+                .as_ref()
+                .is_some_and(|backend| !backend.is_deferred())
+        {
+            raise(&mut self.record().durable, synced);
+        }
         let record = self.record();
         let (image, begun, mut required) = (self.disk.crash_image(), record.begun, record.durable);
         drop(record);
@@ -275,6 +284,14 @@ impl Stack {
             10 | 11 if self.may_fill => reached!("schedules.layers.drain_failed", !self.drain()),
             // A write that fails halfway leaves its blocks undefined until the call returns.
             10..13 if !self.may_fill && run.start < TAIL.start => self.read_beside_writes(run.start),
+            12 if self.may_fill => self.disk.device.is_full.store(one_in(2), Relaxed),
+            13 | 14 if self.may_fill => {
+                self.disk.device.is_full.store(true, Relaxed);
+                self.write(run);
+                self.sync();
+                self.disk.device.is_full.store(false, Relaxed);
+                self.drain();
+            }
             _ => self.read(run),
         }
     }
@@ -298,8 +315,8 @@ pub fn run() {
                 _ => RUNS[favorite].clone().for_each(|at| stack.read(at..at + 1)),
             }
         }
-        is_full.store(false, Relaxed);
     });
+    is_full.store(false, Relaxed);
     stack.sync();
     assert!(stack.drain(), "the disk has space again");
     stack.crash();

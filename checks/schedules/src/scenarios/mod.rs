@@ -14,6 +14,7 @@ pub fn named(name: &str) -> fn() {
     match name {
         "counters" => layers::counters,
         "executor" => executor::run,
+        "jobs" => store::jobs,
         "layers" => layers::run,
         "pool" => queues::pool,
         "queue" => queues::work_queue,

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
 
 use quorate_base::{Digest, Index, Job, LogId, SnapshotReader, StateMachine};
-use quorate_kv::{Kv, Options, ReadView, ScrubPosition};
+use quorate_kv::{Kv, Options, ReadView, ScrubPosition, ScrubStep, Scrubber};
 use quorate_marks::reached;
 use scheduled::sync::mpsc;
 use scheduled::thread;
 
-use super::history::{Batch, History, read_to_end};
+use super::history::{Batch, History, Shape, read_to_end};
 use super::{Progress, on_threads};
 use crate::disk::ScheduledDisk;
 use crate::member::gate::list_threads::ListThreads;
@@ -24,7 +24,7 @@ struct Member {
     history: History,
     disk: Arc<ScheduledDisk>,
     kv: SharedKv,
-    may_fill: bool,
+    shape: Shape,
     /// The longest pause of a thread, in microseconds.
     pace: usize,
     jobs_begun: AtomicUsize,
@@ -111,7 +111,6 @@ impl Member {
     }
 
     fn apply_log(&self, jobs: &mpsc::Sender<Job>) {
-        let defragment_odds = pick(&[8, 30, 1000]);
         for batch in &self.history.batches[1..] {
             match &batch.snapshot {
                 Some(snapshot) => self.restore(batch.last, snapshot),
@@ -119,17 +118,23 @@ impl Member {
             }
             self.kv.publish();
             self.reads.store(READS, Relaxed);
-            if one_in(defragment_odds) {
+            if one_in(self.shape.defragment_odds) {
                 self.kv.read().defragment();
             }
             for _ in 0..1 + below(4) {
                 self.poll(jobs, one_in(8));
+                // A busy driver asks all the time, and so at any point of a job.
+                let polls = if one_in(6) { 100 } else { 0 };
+                for _ in (0..polls).take_while(|_| self.jobs_ended.get() < self.jobs_begun.load(Relaxed)) {
+                    pause(self.pace);
+                    self.poll(jobs, false);
+                }
                 if self.kv.read().backlog() | one_in(4) {
                     self.wait_for_jobs()
                 } else {
                     pause(self.pace)
                 }
-                if self.may_fill && one_in(3) {
+                if self.shape.may_fill && one_in(3) {
                     self.disk.device.is_full.store(one_in(3), Relaxed);
                 }
             }
@@ -171,11 +176,28 @@ impl Member {
         self.jobs_ended.advance();
     }
 
+    fn scrub_step(&self, scrubber: &Scrubber, position: &ScrubPosition) -> Option<ScrubStep> {
+        let (limit, mut first) = (below(100_000) as u64, None);
+        let step = scrubber.step(position, |bytes| {
+            let first = *first.get_or_insert_with(|| {
+                let version = self.disk.version_of("store");
+                pause(100_000);
+                version
+            });
+            assert!(
+                self.disk.version_of("store") == first,
+                "the file changed during a step of a scrub"
+            );
+            bytes >= limit
+        });
+        step.expect("a scrub finds no damage")
+    }
+
     fn scrub(&self) {
         let mut position = ScrubPosition::default();
         while !self.is_done.load(Relaxed) {
             let scrubber = self.kv.try_read().map(|kv| kv.scrubber());
-            let jobs = self.jobs_begun.load(Relaxed) + below(8);
+            let jobs = self.jobs_begun.load(Relaxed) + below(self.shape.scrub_odds);
             pause(self.pace);
             while self.jobs_begun.load(Relaxed) < jobs && !self.is_done.load(Relaxed) {
                 pause(self.pace);
@@ -185,11 +207,7 @@ impl Member {
                 "schedules.store.scrub_during_job",
                 self.is_job_running.load(Relaxed)
             );
-            let limit = below(100_000) as u64;
-            match scrubber
-                .step(&position, |bytes| bytes >= limit)
-                .expect("a scrub finds no damage")
-            {
+            match self.scrub_step(&scrubber, &position) {
                 Some(step) => position = step.next.unwrap_or_default(),
                 None => reached!("schedules.store.scrub_of_replaced_store"),
             }
@@ -332,13 +350,50 @@ fn sample<T>(items: &Mutex<Vec<T>>, count: usize) -> Vec<T> {
 }
 
 pub fn run() {
+    let shape = Shape {
+        keys: pick(&[60, 128]),
+        max_value: pick(&[1500, 3000]),
+        batches: 30,
+        readers: 2 + below(2),
+        restore_odds: pick(&[12, 1000, 1000]),
+        defragment_odds: pick(&[8, 30, 1000]),
+        scrub_odds: 8,
+        may_fill: one_in(4),
+    };
+    run_with(shape, options());
+}
+
+/// A tiny store, so that many more schedules fit in which jobs, restores, defragmentations and scrubs meet.
+pub fn jobs() {
+    let shape = Shape {
+        keys: 12,
+        max_value: 100,
+        batches: 8,
+        readers: 1,
+        restore_odds: pick(&[2, 4, 1000]),
+        defragment_odds: pick(&[1, 3, 1000]),
+        scrub_odds: 3,
+        may_fill: one_in(2),
+    };
+    run_with(
+        shape,
+        Options {
+            flush_bytes: 100,
+            backlog_bytes: 20_000,
+            cache_bytes: 1 << 20,
+            ..options()
+        },
+    );
+}
+
+fn run_with(shape: Shape, options: Options) {
     let disk = Arc::new(ScheduledDisk::default());
     let member = Member {
-        history: History::generate(),
-        kv: SharedKv::new(Kv::open(disk.clone(), options()).unwrap()),
+        history: History::generate(&shape),
+        kv: SharedKv::new(Kv::open(disk.clone(), options).unwrap()),
         disk: disk.clone(),
-        may_fill: one_in(4),
-        pace: pick(&[5000, 20_000, 50_000]),
+        shape,
+        pace: pick(&[20_000, 50_000, 100_000]),
         jobs_begun: AtomicUsize::new(0),
         jobs_ended: Progress::default(),
         is_job_running: AtomicBool::new(false),
@@ -356,7 +411,7 @@ pub fn run() {
     thread::scope(|scope| {
         let (jobs, queued) = mpsc::channel();
         scope.spawn(|| queued.into_iter().for_each(|job| member.run_job(job)));
-        on_threads(4 + below(2), &|number| match number {
+        on_threads(2 + member.shape.readers, &|number| match number {
             0 => member.apply_log(&jobs),
             1 => member.scrub(),
             _ => member.read(),
@@ -371,11 +426,7 @@ pub fn run() {
     };
     on_threads(2, &|number| match number {
         0 => drop(member.kv.take()),
-        _ => drop(
-            scrubber
-                .step(&ScrubPosition::default(), |_| true)
-                .expect("a scrub finds no damage"),
-        ),
+        _ => drop(member.scrub_step(&scrubber, &ScrubPosition::default())),
     });
     member.restart(disk, durable, true);
     for (number, (durable, image)) in sample(&member.images, 4).into_iter().enumerate() {
