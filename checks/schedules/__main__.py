@@ -39,12 +39,17 @@ def main() -> int:
     args = parser.parse_args()
     if args.seed < 0 or args.times < 1 or (args.schedules is not None and args.schedules < 1):
         parser.error("the seed must not be negative, and at least one schedule must run")
+    locked = (HERE / "Cargo.lock").read_bytes()
     try:
         prepare(args.revision, args.patch)
         build(args.lint)
     except (Unsupported, OSError, subprocess.CalledProcessError) as error:
         print(f"cannot build the check: {error}", file=sys.stderr)
         return 2
+    finally:
+        # Other sources may have other dependencies.
+        if args.revision or args.patch:
+            (HERE / "Cargo.lock").write_bytes(locked)
     replay = [parser.prog, *(f"--{name}={value}" for name in ("revision", "patch") if (value := getattr(args, name)))]
     names, failed = args.only or list(SCENARIOS), 0
     for name in names:
