@@ -84,6 +84,7 @@ def instrument(tree: Path) -> None:
     kv = tree / "crates/kv/src"
     for file, name, value in CONSTANTS:
         replace(kv / file, rf"(const {name}: \w+ = ).*;", rf"\g<1>{value};")
+    replace(kv / "rules/select.rs", r"only_counted == QUICK_ROWS", r"\g<0>.min(2)")
     for module, name in LAYERS.items():
         replace(kv / f"store/{module}.rs", r"pub\((?:crate|super)\) (?!use)", "pub ")
         replace(kv / "store/mod.rs", rf"^.*\bmod {module};", f"pub mod {module};")

@@ -3,6 +3,7 @@
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use quorate_base::{Digest, Index, Job, LogId, SnapshotReader, StateMachine};
 use quorate_kv::{Kv, Options, ReadView, ScrubPosition, ScrubStep, Scrubber};
@@ -92,6 +93,27 @@ impl Member {
         true
     }
 
+    /// Takes the result of a job while a reader uses the view that this replaces. Other reads rarely meet that moment.
+    fn poll_beside_reads(&self, jobs: &mpsc::Sender<Job>, batch: &Batch) {
+        let view = self.kv.read().read_view();
+        let read = || {
+            for _ in 0..12 {
+                let mut request = self.history.request(batch);
+                // Long counts fill and use the caches that the next view inherits.
+                if one_in(2) {
+                    (request.key, request.range_end) = ("!".into(), "~".into());
+                    (request.count_only, request.revision) = (true, 0);
+                }
+                self.history.check_range(batch, &request, view.range(&request));
+            }
+        };
+        read();
+        on_threads(2, &|number| match number {
+            0 => _ = self.poll(jobs, false),
+            _ => read(),
+        });
+    }
+
     fn wait_for_jobs(&self) {
         self.jobs_ended.wait_for(self.jobs_begun.load(Relaxed));
     }
@@ -113,7 +135,15 @@ impl Member {
     fn apply_log(&self, jobs: &mpsc::Sender<Job>) {
         for batch in &self.history.batches[1..] {
             match &batch.snapshot {
-                Some(snapshot) => self.restore(batch.last, snapshot),
+                Some(snapshot) => {
+                    // A restore may begin at any point of a job, which takes a few thousand steps.
+                    if one_in(2) {
+                        self.kv.read().defragment();
+                        self.poll(jobs, true);
+                        thread::sleep(Duration::from_micros(below(10_000) as u64));
+                    }
+                    self.restore(batch.last, snapshot);
+                }
                 None => apply(&self.kv, batch),
             }
             self.kv.publish();
@@ -130,7 +160,10 @@ impl Member {
                     self.poll(jobs, false);
                 }
                 if self.kv.read().backlog() | one_in(4) {
-                    self.wait_for_jobs()
+                    self.wait_for_jobs();
+                    if one_in(self.shape.keys / 12) {
+                        self.poll_beside_reads(jobs, batch);
+                    }
                 } else {
                     pause(self.pace)
                 }
