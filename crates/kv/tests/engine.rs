@@ -255,7 +255,8 @@ fn a_panic_in_the_flush_of_an_intact_store_is_not_damage() {
             Ok(())
         }
     });
-    assert!(thread::spawn(store.kv.job(true).unwrap()).join().is_err());
+    let error = store.kv.job(true).unwrap()().unwrap_err();
+    assert_eq!(error.to_string(), "a flush panicked: a bug");
     store.on_call(|_| Ok(()));
     drop(store.kv);
     Kv::open_verified(store.disk.shared(), options()).unwrap();

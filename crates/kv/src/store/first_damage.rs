@@ -56,10 +56,7 @@ impl FirstDamage {
 
     #[cold]
     fn panicked(&self, panic: &(dyn Any + Send)) -> io::Error {
-        let text = panic.downcast_ref::<String>().map(String::as_str);
-        let text = text
-            .or_else(|| panic.downcast_ref().copied())
-            .unwrap_or("no message");
+        let text = panic_text(panic);
         damage_error(self.record(format_args!("the storage engine panicked: {text}")))
     }
 
@@ -87,4 +84,11 @@ impl FirstDamage {
         }
         self.get().map_or(error, damage_error)
     }
+}
+
+/// The message of a caught panic.
+pub(super) fn panic_text(panic: &(dyn Any + Send)) -> &str {
+    let text = panic.downcast_ref::<String>().map(String::as_str);
+    text.or_else(|| panic.downcast_ref().copied())
+        .unwrap_or("no message")
 }

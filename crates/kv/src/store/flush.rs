@@ -3,7 +3,7 @@
 //! so `apply` does not wait for it.
 
 use std::io;
-use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
@@ -16,6 +16,7 @@ use crate::store::backend::Backend;
 use crate::store::checked::damage_error;
 use crate::store::compaction::compact;
 use crate::store::file::{Engine, File, begin, commit};
+use crate::store::first_damage::panic_text;
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
 use crate::store::reserve::Reserve;
@@ -180,9 +181,8 @@ impl Flush {
         let mut on_disk = self.shared.writing();
         let result = catch_unwind(AssertUnwindSafe(|| self.try_run(&mut on_disk)));
         let result = result.unwrap_or_else(|panic| {
-            Err(self
-                .find_damage(on_disk.take())
-                .unwrap_or_else(|| resume_unwind(panic)))
+            let bug = || io::Error::other(format!("a flush panicked: {}", panic_text(&*panic)));
+            Err(self.find_damage(on_disk.take()).unwrap_or_else(bug))
         });
         result.map_err(|error| {
             *on_disk = None;
