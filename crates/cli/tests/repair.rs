@@ -322,6 +322,7 @@ async fn an_upgraded_member_verifies_its_store_once_even_if_that_was_interrupted
             json!({ "compared": quorate_replica::now_millis(), "verification_deferred": was_interrupted });
         fs::write(&path, history.to_string()).unwrap();
         server.start();
+        wait_for("its port", async || server.status().await).await;
         let repair = until_repaired(server, 1).await;
         says(
             repair["cause"].as_str().unwrap(),
@@ -344,6 +345,8 @@ async fn an_upgraded_member_verifies_its_store_once_even_if_that_was_interrupted
 #[tokio::test]
 async fn a_scrub_does_not_stop_a_single_member_whose_damage_is_not_cached() {
     let mut server = single("repair-uncached", &[]).await;
+    // A start reads the root of each table, so the value must not be the only long one.
+    quorate_until_ok(&["put", "long", &"v".repeat(30_000), "--endpoints", &server.url()]).await;
     put_value(std::slice::from_ref(&server)).await;
     server.kill();
     flip(&server);
