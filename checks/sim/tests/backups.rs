@@ -3,7 +3,7 @@
 use quorate_sim::backups::{Coverage, run, scripts};
 use quorate_testkit::campaign::{Seeds, replay, short_or_full, with_replay};
 
-const CAMPAIGN: &str = "-p quorate-sim --test backups every_offered_revision";
+const CAMPAIGN: &str = "-p quorate-sim --test all every_offered_revision";
 
 #[test]
 fn every_offered_revision_restores_the_state_that_its_cluster_had() {

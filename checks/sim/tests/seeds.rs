@@ -7,8 +7,6 @@
 //! snapshot after a failed sync, from pages that had never reached the medium. Its test is
 //! `errors_of_every_kind_at_every_call_lose_no_snapshot` in `crates/node/tests/staging.rs`.
 
-mod linearizable;
-
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,14 +19,12 @@ use quorate_sim::fault_matrix::{Matrix, State, impossible};
 use quorate_sim::params::SEC;
 use quorate_testkit::campaign::{Seeds, first_seed, is_full, replay, short_or_full};
 
-/// With the system's allocator, allocation takes about a seventh of this campaign's time.
-#[global_allocator]
-static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+use crate::linearizable;
 
 /// The command that runs a seed again with the search for linearizations. `quorate-sim` does not have that
 /// search.
 fn search_again(seed: u64) -> String {
-    replay(seed, "--release -p quorate-sim --test seeds clusters_survive")
+    replay(seed, "--release -p quorate-sim --test all clusters_survive")
 }
 
 fn campaign(first: u64, seeds: u64) -> Campaign {
@@ -163,7 +159,7 @@ fn a_seed_is_one_run_to_the_last_event() {
     assert_eq!(
         (tally.passed, &tally.failed),
         (seeds, &Default::default()),
-        "replay: QUORATE_SEED={} cargo test -p quorate-sim --test seeds a_seed_is_one_run",
+        "replay: QUORATE_SEED={} cargo test -p quorate-sim --test all a_seed_is_one_run",
         first_seed()
     );
 }

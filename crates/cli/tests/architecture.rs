@@ -39,6 +39,16 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["quorate-base", "quorate-raft", "quorate-wal", "quorate-node"],
     ),
     ("quorate-testkit", &["quorate-base", "quorate-raft", "quorate-kv"]),
+    (
+        "quorate-features",
+        &[
+            "quorate",
+            "quorate-env",
+            "quorate-marks",
+            "quorate-proto",
+            "quorate-raft",
+        ],
+    ),
     ("quorate-compare", &["quorate-proto", "quorate-testkit"]),
     (
         "quorate-diagnostics",
@@ -271,14 +281,13 @@ fn crates_depend_only_on_allowed_crates() {
 /// The dependencies and features of one package, built alone. Cargo unifies features over everything that it
 /// builds together, so the workspace would show more than `cargo install` builds.
 fn tree(package: &str) -> String {
+    cargo_tree(&["--edges=normal,features", "--package", package])
+}
+
+fn cargo_tree(arguments: &[&str]) -> String {
     let output = Command::new(env!("CARGO"))
-        .args([
-            "tree",
-            "--offline",
-            "--edges=normal,features",
-            "--package",
-            package,
-        ])
+        .args(["tree", "--offline"])
+        .args(arguments)
         .current_dir(root())
         .output()
         .expect("cargo tree runs");
@@ -288,6 +297,26 @@ fn tree(package: &str) -> String {
         String::from_utf8_lossy(&output.stderr)
     );
     String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[test]
+fn the_tests_reuse_the_build_of_the_demo() {
+    let packages = |selection: &[&str]| -> BTreeSet<String> {
+        let tree = cargo_tree(&[selection, &["--prefix=none", "--format={p} [{f}]"]].concat());
+        let lines = tree.lines().filter(|line| !line.starts_with("quorate-features"));
+        lines.map(|line| line.replace(" (*)", "")).collect()
+    };
+    let demo = packages(&["--features=as-tested", "--edges=normal,build"]);
+    let tested = packages(&["--workspace"]);
+    assert!(demo.len() > 100);
+    for package in &demo {
+        let name = package.split('[').next().expect("a name");
+        let variants: Vec<_> = tested.iter().filter(|other| other.starts_with(name)).collect();
+        assert!(
+            variants.contains(&package),
+            "the demo builds {package}, but the tests {variants:?}: update checks/features/Cargo.toml"
+        );
+    }
 }
 
 #[test]
@@ -330,6 +359,10 @@ fn shipped_programs_count_no_marks() {
         );
         assert!(!tree.contains(counting), "{package} is built without counting");
     }
+    assert!(
+        !cargo_tree(&["--edges=normal,features"]).contains(counting),
+        "a plain `cargo build` does not count"
+    );
     assert!(tree("quorate-sim").contains(counting), "the simulator counts");
 }
 

@@ -3,7 +3,7 @@
 use quorate_sim::rejoin::{self, Counts};
 use quorate_testkit::campaign::{Seeds, replay};
 
-const CAMPAIGN: &str = "-p quorate-sim --test scenarios members_that_lose_their_data";
+const CAMPAIGN: &str = "-p quorate-sim --test all members_that_lose_their_data";
 
 #[test]
 fn members_that_lose_their_data_rejoin_safely() {

@@ -1,0 +1,4 @@
+//! This crate has no code. Its feature `as-tested` turns on the features that `cargo test --workspace` adds to the
+//! server's dependencies, so that the tests reuse everything that `cargo demo` has built. No other build enables it.
+//!
+//! `the_tests_reuse_the_build_of_the_demo` in `crates/cli/tests/architecture.rs` names a feature that is missing.

@@ -1,0 +1,4 @@
+//! Short searches and random walks of the model checker.
+
+mod bounded;
+mod walks;

@@ -1,0 +1,4 @@
+//! Sessions under oversized and mutated requests.
+
+mod limits;
+mod mutated_requests;
