@@ -33,12 +33,25 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-node",
         ],
     ),
-    ("quorate-conformance", &["quorate-base", "quorate-wal", "quorate"]),
+    ("quorate-test-disk", &[]),
+    (
+        "quorate-conformance",
+        &["quorate-base", "quorate-wal", "quorate", "quorate-test-disk"],
+    ),
     (
         "quorate-test-cluster",
-        &["quorate-base", "quorate-raft", "quorate-wal", "quorate-node"],
+        &[
+            "quorate-base",
+            "quorate-raft",
+            "quorate-wal",
+            "quorate-node",
+            "quorate-test-disk",
+        ],
     ),
-    ("quorate-testkit", &["quorate-base", "quorate-raft", "quorate-kv"]),
+    (
+        "quorate-testkit",
+        &["quorate-base", "quorate-raft", "quorate-kv", "quorate-test-disk"],
+    ),
     (
         "quorate-features",
         &[

@@ -8,10 +8,10 @@ use std::sync::{Arc, MutexGuard};
 
 use quorate_base::{Disk, DiskFile};
 use quorate_env::fs::{Directory, File, FileId, FileSystem, Lock, Metadata};
-use quorate_test_cluster::parts::disk::Contents;
+use quorate_test_cluster::parts::disk::{Contents, Edit, Inode};
 
 use super::process::Life;
-use super::volume::{Edit, Inode, Medium, Tree, Volume};
+use super::volume::{Medium, Tree, Volume};
 use crate::marker;
 
 #[derive(Clone, Debug)]
@@ -103,11 +103,8 @@ impl Mount {
     fn move_entry(&self, from: (Inode, String), to: (Inode, String)) -> io::Result<()> {
         let medium = self.reading()?;
         let inode = medium.child(from.0, &from.1)?;
-        let displaced = medium
-            .child(to.0, &to.1)
-            .ok()
-            .and_then(|inode| medium.dirs.get(&inode));
-        if displaced.is_some_and(|dir| !dir.now.is_empty()) {
+        let displaced = medium.child(to.0, &to.1).ok().and_then(|inode| medium.dir(inode));
+        if displaced.is_some_and(|dir| !dir.is_empty()) {
             return Err(ErrorKind::DirectoryNotEmpty.into());
         }
         drop(medium);
@@ -141,11 +138,8 @@ impl FileSystem for Mount {
 
     fn list(&self, dir: &Path) -> io::Result<Vec<OsString>> {
         let medium = self.reading()?;
-        let dir = medium
-            .dirs
-            .get(&medium.resolve(dir)?)
-            .ok_or(ErrorKind::NotADirectory)?;
-        Ok(dir.now.keys().map(OsString::from).collect())
+        let dir = medium.dir(medium.resolve(dir)?).ok_or(ErrorKind::NotADirectory)?;
+        Ok(dir.keys().map(OsString::from).collect())
     }
 
     fn metadata(&self, path: &Path, _follows_links: bool) -> io::Result<Metadata> {
@@ -228,8 +222,9 @@ impl Disk for Open {
 
     fn list(&self) -> io::Result<Vec<String>> {
         let medium = self.0.reading()?;
-        let files = medium.dirs[&self.1]
-            .now
+        let files = medium
+            .dir(self.1)
+            .ok_or(ErrorKind::NotADirectory)?
             .iter()
             .filter(|(_, inode)| medium.files.contains_key(inode));
         Ok(files.map(|(name, _)| name.clone()).collect())
@@ -260,7 +255,7 @@ impl Open {
             return Err(ErrorKind::StorageFull.into());
         }
         medium.journal.note(&(self.1 ^ len << 16).to_le_bytes());
-        change(medium.files.get_mut(&self.1).expect("an open file"));
+        change(medium.file(self.1));
         Ok(())
     }
 }
@@ -277,8 +272,7 @@ impl DiskFile for Open {
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
-        let is_inside = self.0.reading()?.files[&self.1].read(offset as usize, buf);
-        is_inside.then_some(()).ok_or(ErrorKind::UnexpectedEof.into())
+        self.0.reading()?.files[&self.1].read_at(offset, buf)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -291,13 +285,8 @@ impl DiskFile for Open {
             offset + parts.iter().map(|part| part.len() as u64).sum::<u64>(),
             |file| {
                 for part in parts {
-                    let end = at + part.len();
-                    if part.first() == Some(&0) && part[1..] == part[..part.len() - 1] {
-                        file.write_zeros(at..end);
-                    } else {
-                        file.write(at, part);
-                    }
-                    at = end;
+                    file.write_sparse(at, part);
+                    at += part.len();
                 }
             },
         )

@@ -2,20 +2,18 @@
 //! of the other sectors and directory entries. This file has the medium and what faults do to it; `mount` has the
 //! operations of a process.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
+use std::ops::{Deref, DerefMut};
 use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 
-use quorate_test_cluster::parts::disk::{Contents, Keep};
+use quorate_test_cluster::parts::disk::{Contents, Crash, Drive, Inode, Order, ROOT};
 use quorate_test_cluster::parts::rng::Rng;
 
 use super::process::Life;
 use super::{Journal, World, lock};
 use crate::marker::{self, Markers};
-
-pub(super) type Inode = u64;
-const ROOT: Inode = 0;
 
 /// The size of a disk that is not limited.
 const CAPACITY: u64 = 100 << 30;
@@ -59,21 +57,9 @@ impl Countdown {
     }
 }
 
-/// A change of one directory entry.
-pub(super) type Edit = (Inode, String, Option<Inode>);
-
-#[derive(Clone, Debug, Default)]
-pub(super) struct Directory {
-    pub now: BTreeMap<String, Inode>,
-    durable: BTreeMap<String, Inode>,
-}
-
 #[derive(Debug)]
 pub(super) struct Medium {
-    pub files: BTreeMap<Inode, Contents>,
-    pub dirs: BTreeMap<Inode, Directory>,
-    /// The changes of directories that are not durable yet, in order. Each is atomic.
-    pending: Vec<Vec<Edit>>,
+    drive: Drive,
     pub capacity: u64,
     pub locks: BTreeMap<Inode, Weak<Arc<Life>>>,
     pub countdown: Option<Countdown>,
@@ -83,17 +69,26 @@ pub(super) struct Medium {
     rng: Rng,
 }
 
+impl Deref for Medium {
+    type Target = Drive;
+
+    fn deref(&self) -> &Drive {
+        &self.drive
+    }
+}
+
+impl DerefMut for Medium {
+    fn deref_mut(&mut self) -> &mut Drive {
+        &mut self.drive
+    }
+}
+
 impl Medium {
     pub fn resolve(&self, path: &Path) -> io::Result<Inode> {
         let mut names = path.components().filter(|part| *part != Component::RootDir);
         names.try_fold(ROOT, |dir, name| {
             self.child(dir, &name.as_os_str().to_string_lossy())
         })
-    }
-
-    pub fn child(&self, dir: Inode, name: &str) -> io::Result<Inode> {
-        let dir = self.dirs.get(&dir).ok_or(ErrorKind::NotADirectory)?;
-        Ok(*dir.now.get(name).ok_or(ErrorKind::NotFound)?)
     }
 
     /// The directory that has `path`, and its name there.
@@ -107,39 +102,25 @@ impl Medium {
 
     /// Stores a tree durably, without a name.
     pub fn insert(&mut self, tree: Tree) -> Inode {
-        let inode = match tree {
+        match tree {
             Tree::File(mut contents) => {
                 contents.sync();
-                self.files.insert(self.next_inode(), contents);
-                self.next_inode()
+                self.add_file(contents)
             }
             Tree::Dir(entries) => {
                 let entries = entries.into_iter().map(|(name, tree)| (name, self.insert(tree)));
-                let now: BTreeMap<_, _> = entries.collect();
-                self.dirs.insert(
-                    self.next_inode(),
-                    Directory {
-                        durable: now.clone(),
-                        now,
-                    },
-                );
-                self.next_inode()
+                let names = entries.collect();
+                self.add_dir(names)
             }
-        };
-        inode - 1
-    }
-
-    fn next_inode(&self) -> Inode {
-        (self.files.len() + self.dirs.len()) as Inode
+        }
     }
 
     pub fn copy(&self, inode: Inode) -> Tree {
-        let Some(dir) = self.dirs.get(&inode) else {
+        let Some(dir) = self.dir(inode) else {
             return Tree::File(self.files[&inode].clone());
         };
         Tree::Dir(
-            dir.now
-                .iter()
+            dir.iter()
                 .map(|(name, entry)| (name.clone(), self.copy(*entry)))
                 .collect(),
         )
@@ -149,68 +130,11 @@ impl Medium {
         self.copy(ROOT).markers(&|_| true)
     }
 
-    pub fn change(&mut self, edits: Vec<Edit>) {
-        for (dir, name, target) in &edits {
-            let entries = &mut self.dirs.get_mut(dir).expect("a directory").now;
-            match target {
-                Some(target) => entries.insert(name.clone(), *target),
-                None => entries.remove(name),
-            };
-        }
-        self.pending.push(edits);
-    }
-
-    /// Makes a directory's entries durable. The changes of a directory persist in order, so a rename between two
-    /// directories takes the other one's earlier changes with it.
-    pub fn sync_dir(&mut self, dir: Inode) {
-        let (mut dirs, mut synced) = (BTreeSet::from([dir]), Vec::new());
-        for at in (0..self.pending.len()).rev() {
-            if self.pending[at].iter().any(|(dir, ..)| dirs.contains(dir)) {
-                dirs.extend(self.pending[at].iter().map(|(dir, ..)| *dir));
-                synced.push(self.pending.remove(at));
-            }
-        }
-        synced.into_iter().rev().for_each(|edits| self.persist(edits));
-    }
-
-    fn persist(&mut self, edits: Vec<Edit>) {
-        for (dir, name, target) in edits {
-            let entries = &mut self.dirs.get_mut(&dir).expect("a directory").durable;
-            match target {
-                Some(target) => entries.insert(name, target),
-                None => entries.remove(&name),
-            };
-        }
-    }
-
     pub fn lose_power(&mut self) {
-        let keep = match self.rng.below(3) {
-            0 => Keep::Nothing,
-            1 => Keep::Everything,
-            _ => Keep::Some(self.rng.within(50_000..950_000) as u32),
-        };
-        let mut behind = BTreeSet::new();
-        for edits in std::mem::take(&mut self.pending) {
-            if edits.iter().all(|(dir, ..)| !behind.contains(dir)) && keep.draw(&mut self.rng) {
-                self.persist(edits);
-            } else {
-                behind.extend(edits.iter().map(|(dir, ..)| *dir));
-            }
-        }
-        self.dirs
-            .values_mut()
-            .for_each(|dir| dir.now = dir.durable.clone());
-        for contents in self.files.values_mut() {
-            contents.crash(keep, &mut self.rng);
-        }
+        let crash = &mut Crash::draw(3, &mut self.rng);
+        self.drive.crash_dirs(Order::Journaled, crash);
+        self.drive.crash_files(crash);
         self.countdown = None;
-    }
-
-    pub fn size(&self, inode: Inode) -> u64 {
-        match self.dirs.get(&inode) {
-            Some(dir) => dir.now.values().map(|entry| self.size(*entry)).sum(),
-            None => self.files[&inode].len() as u64,
-        }
     }
 
     pub fn free(&self) -> u64 {
@@ -225,9 +149,7 @@ pub struct Volume(Arc<Mutex<Medium>>);
 impl Volume {
     pub(super) fn new(rng: Rng, journal: Arc<Journal>) -> Volume {
         Volume(Arc::new(Mutex::new(Medium {
-            files: BTreeMap::new(),
-            dirs: BTreeMap::from([(ROOT, Directory::default())]),
-            pending: Vec::new(),
+            drive: Drive::default(),
             capacity: CAPACITY,
             locks: BTreeMap::new(),
             countdown: None,
@@ -263,15 +185,15 @@ impl Volume {
         let dir = medium
             .resolve(Path::new(path))
             .ok()
-            .and_then(|inode| medium.dirs.get(&inode));
-        dir.into_iter().flat_map(|dir| dir.now.keys().cloned()).collect()
+            .and_then(|inode| medium.dir(inode));
+        dir.into_iter().flat_map(|dir| dir.keys().cloned()).collect()
     }
 
     /// Flips this many bits among the used bytes of a file, if it exists.
     pub fn corrupt(&self, path: impl AsRef<Path>, bits: u64) {
         let medium = &mut *self.medium();
         let inode = medium.resolve(path.as_ref()).ok();
-        if let Some(contents) = inode.and_then(|inode| medium.files.get_mut(&inode)) {
+        if let Some(contents) = inode.and_then(|inode| medium.drive.files.get_mut(&inode)) {
             (0..bits).for_each(|_| contents.flip(&mut medium.rng));
         }
     }

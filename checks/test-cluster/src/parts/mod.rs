@@ -3,7 +3,7 @@
 
 pub mod disk;
 pub mod net;
-pub mod rng;
+pub use quorate_test_disk::rng;
 
 /// Simulated time, in nanoseconds.
 pub type Nanos = u64;

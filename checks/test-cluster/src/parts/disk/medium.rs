@@ -1,21 +1,10 @@
-//! The medium. It knows the names of files, now and after a crash, and the effect of each operation on them.
-//! An armed fault makes one operation go wrong.
+//! The state of a simulated disk, and how an armed fault makes one operation go wrong.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::io;
 
-use super::file::{Contents, Keep, SECTOR, Tally};
-use super::{Blow, CrashReport, IO_ERROR, LOG};
+use super::{Blow, Drive, IO_ERROR, Inode, LOG, ROOT, SECTOR};
 use crate::parts::rng::Rng;
-
-pub(super) type FileId = u64;
-
-/// An unsynced change of names. A rename is one change of two names.
-#[derive(Clone, Debug)]
-pub(super) struct NameChange {
-    set: Option<(String, FileId)>,
-    unset: Option<String>,
-}
 
 #[derive(Debug)]
 pub(super) struct Medium {
@@ -31,11 +20,7 @@ pub(super) struct Medium {
     pub(super) ran_full: bool,
     pub(super) lies: bool,
     pub(super) capacity: Option<u64>,
-    pub(super) files: BTreeMap<FileId, Contents>,
-    pub(super) names: BTreeMap<String, FileId>,
-    pub(super) durable_names: BTreeMap<String, FileId>,
-    pub(super) changes: Vec<NameChange>,
-    pub(super) next_id: FileId,
+    pub(super) drive: Drive,
     pub(super) operations: u64,
     /// All sectors that were ever corrupt, by file prefix.
     pub(super) corrupt: BTreeSet<(String, usize)>,
@@ -55,43 +40,11 @@ impl Medium {
             ran_full: false,
             lies: false,
             capacity: None,
-            files: BTreeMap::new(),
-            names: BTreeMap::new(),
-            durable_names: BTreeMap::new(),
-            changes: Vec::new(),
-            next_id: 0,
+            drive: Drive::default(),
             operations: 0,
             corrupt: BTreeSet::new(),
             failed: None,
         }
-    }
-
-    pub(super) fn used(&self) -> u64 {
-        self.names
-            .values()
-            .map(|id| self.files[id].now.len() as u64)
-            .sum()
-    }
-
-    pub(super) fn crash(&mut self, keep: Keep) -> CrashReport {
-        let mut report = CrashReport::default();
-        for change in std::mem::take(&mut self.changes) {
-            if keep.draw(&mut self.rng) {
-                change.carry_out(&mut self.durable_names);
-            } else {
-                report.lost_names += 1;
-            }
-        }
-        self.names = self.durable_names.clone();
-        let linked: Vec<FileId> = self.names.values().copied().collect();
-        self.files.retain(|id, _| linked.contains(id));
-        for file in self.files.values_mut() {
-            let Tally { kept, lost } = file.crash(keep, &mut self.rng);
-            report.kept += kept;
-            report.lost += lost;
-        }
-        self.end_run();
-        report
     }
 
     pub(super) fn end_run(&mut self) {
@@ -105,15 +58,15 @@ impl Medium {
     }
 
     /// The files with this prefix.
-    pub(super) fn files_of(&self, name: &str) -> Vec<FileId> {
-        let names = self.names.iter().filter(|(of, _)| of.starts_with(name));
+    pub(super) fn files_of(&self, name: &str) -> Vec<Inode> {
+        let names = self.drive.names().iter().filter(|(of, _)| of.starts_with(name));
         names.map(|(_, id)| *id).collect()
     }
 
     /// Records the sectors that are corrupt now in files with this prefix.
     pub(super) fn note_corrupt(&mut self, name: &str) {
         for id in self.files_of(name) {
-            let sectors = self.files[&id].corrupt_sectors();
+            let sectors = self.drive.files[&id].corrupt_sectors();
             self.corrupt
                 .extend(sectors.map(|sector| (name.to_owned(), sector)));
         }
@@ -153,17 +106,6 @@ impl Medium {
         }
     }
 
-    pub(super) fn change_name(
-        &mut self,
-        set: Option<(String, FileId)>,
-        unset: Option<String>,
-    ) -> io::Result<()> {
-        let change = NameChange { set, unset };
-        change.carry_out(&mut self.names);
-        self.changes.push(change);
-        self.finish()
-    }
-
     /// Reports an I/O error from the armed fault to the process.
     pub(super) fn fail(&mut self, blow: Blow) -> io::Error {
         (self.armed, self.failed) = (None, Some(blow));
@@ -171,13 +113,13 @@ impl Medium {
         io::Error::other(IO_ERROR)
     }
 
-    pub(super) fn write(&mut self, id: FileId, offset: usize, data: &[u8]) -> io::Result<()> {
+    pub(super) fn write(&mut self, id: Inode, offset: usize, data: &[u8]) -> io::Result<()> {
         let blow = self.armed.filter(|armed| armed.0 == 0).map(|armed| armed.1);
         match blow {
             Some(Blow::WriteError) => return Err(self.fail(Blow::WriteError)),
             Some(Blow::ShortWrite) if data.len() > 1 => {
                 let part = self.part_of(offset, data.len());
-                file_of(&mut self.files, id).write(offset, &data[..part]);
+                self.drive.file(id).write(offset, &data[..part]);
                 return Err(self.fail(Blow::ShortWrite));
             }
             Some(Blow::Lose { cached }) if self.is_of_log(id, offset, data) => {
@@ -186,16 +128,16 @@ impl Medium {
             Some(Blow::Misdirect { cached }) if self.is_of_log(id, offset, data) => {
                 let files = self.files_of(LOG);
                 let target = self.rng.pick(&files);
-                let room = self.files[&target].len().saturating_sub(data.len()) / SECTOR;
+                let room = self.drive.files[&target].len().saturating_sub(data.len()) / SECTOR;
                 let place = self.rng.below(room + 1) * SECTOR;
                 if (target, place) == (id, offset) {
-                    file_of(&mut self.files, id).write(offset, data);
+                    self.drive.file(id).write(offset, data);
                     return self.finish();
                 }
                 self.lose(id, offset, data, cached);
-                file_of(&mut self.files, target).stray(place, data, cached);
+                self.drive.file(target).stray(place, data, cached);
             }
-            _ => file_of(&mut self.files, id).write(offset, data),
+            _ => self.drive.file(id).write(offset, data),
         }
         self.finish()
     }
@@ -210,52 +152,47 @@ impl Medium {
         (offset / SECTOR + 1 + self.rng.below(sectors)) * SECTOR - offset
     }
 
-    /// Fails a sync of the directory. The medium gets the first changes of names, or none. The process sees
-    /// all of them. The others are lost if power fails before another sync succeeds. (File systems keep names
-    /// in a journal, and accept no more changes once they cannot write it. So a failed sync does not make
-    /// them forget names, unlike contents.)
+    /// Fails a sync of the directory. The medium gets the first changes of names, or none.
     pub(super) fn fail_sync_dir(&mut self) -> io::Error {
-        let reached = self.rng.below(self.changes.len() + 1);
-        for change in self.changes.drain(..reached) {
-            change.carry_out(&mut self.durable_names);
-        }
+        let written = self.rng.below(self.drive.unsynced_changes() + 1);
+        self.drive.fail_sync_dir(written);
         self.fail(Blow::DirSyncError)
     }
 
     /// Loses a write without an error.
-    fn lose(&mut self, id: FileId, offset: usize, data: &[u8], cached: bool) {
+    fn lose(&mut self, id: Inode, offset: usize, data: &[u8], cached: bool) {
         self.struck = self.armed.take().map(|armed| armed.1);
         if cached {
-            file_of(&mut self.files, id).pretend(offset, data);
+            self.drive.file(id).pretend(offset, data);
         }
     }
 
     /// Whether this write puts data into space that the log has allocated before.
-    fn is_of_log(&self, id: FileId, offset: usize, data: &[u8]) -> bool {
-        let inside = offset + data.len() <= self.files[&id].len();
+    fn is_of_log(&self, id: Inode, offset: usize, data: &[u8]) -> bool {
+        let inside = offset + data.len() <= self.drive.files[&id].len();
         inside && data.iter().any(|byte| *byte != 0) && self.files_of(LOG).contains(&id)
     }
 
-    pub(super) fn make_room(&mut self, file: FileId, end: u64) -> io::Result<()> {
+    pub(super) fn make_room(&mut self, file: Inode, end: u64) -> io::Result<()> {
         let Some(capacity) = self.capacity else {
             return Ok(());
         };
-        let growth = end.saturating_sub(self.files[&file].now.len() as u64);
-        if growth > 0 && self.used() + growth > capacity {
+        let growth = end.saturating_sub(self.drive.size(file));
+        if growth > 0 && self.drive.size(ROOT) + growth > capacity {
             self.ran_full = true;
             return Err(io::Error::from(io::ErrorKind::StorageFull));
         }
         Ok(())
     }
 
-    pub(super) fn sync(&mut self, id: FileId) -> io::Result<()> {
+    pub(super) fn sync(&mut self, id: Inode) -> io::Result<()> {
         if self.count_operation() {
             return Err(io::Error::other("power failed inside a sync"));
         }
-        let file = self.files.get_mut(&id).expect("an open file exists");
+        let file = self.drive.file(id);
         match self.armed {
             Some((0, Blow::SyncError)) if file.is_dirty() => {
-                file.fail_sync(&mut self.rng);
+                file.fail_sync_with(|| self.rng.coin());
                 Err(self.fail(Blow::SyncError))
             }
             _ if self.lies && self.rng.chance(300_000) => {
@@ -266,21 +203,6 @@ impl Medium {
                 file.sync();
                 Ok(())
             }
-        }
-    }
-}
-
-fn file_of(files: &mut BTreeMap<FileId, Contents>, id: FileId) -> &mut Contents {
-    files.get_mut(&id).expect("an open file exists")
-}
-
-impl NameChange {
-    pub(super) fn carry_out(&self, names: &mut BTreeMap<String, FileId>) {
-        if let Some(name) = &self.unset {
-            names.remove(name);
-        }
-        if let Some((name, id)) = &self.set {
-            names.insert(name.clone(), *id);
         }
     }
 }

@@ -1,10 +1,8 @@
 //! A simulated disk. It holds files and a directory in memory. A crash keeps what was synced, and a random
 //! part of the rest. The disk can lose power during any operation, fail a sync and run full. For the
 //! simulator's own tests it can also lie about syncs. This file has the operations of the world. Those of
-//! programs are in `mounted`, their effects on the medium in `medium`, and the bytes of one file in `file`.
+//! programs are in `mounted`, and their faults in `medium`. `quorate-test-disk` decides what survives a crash.
 
-mod file;
-mod image;
 mod medium;
 mod mounted;
 
@@ -18,7 +16,7 @@ use crate::parts::rng::Rng;
 use medium::Medium;
 use mounted::Mounted;
 
-pub use file::{Contents, Keep, SECTOR, Tally};
+pub use quorate_test_disk::{Contents, Crash, Drive, Edit, Inode, Order, ROOT, SECTOR};
 
 /// The disk of one simulated machine, which outlives its processes. [`mount`](SimDisk::mount) gives each run
 /// its own view. A crash makes that view useless for good.
@@ -183,18 +181,22 @@ impl SimDisk {
 
     /// The size of all files together.
     pub fn used(&self) -> u64 {
-        self.medium().used()
+        self.medium().drive.size(ROOT)
     }
 
     /// Cuts the power, if it has not failed yet. This decides what survives, and ends the run.
     pub fn crash(&self) -> CrashReport {
         let medium = &mut *self.medium();
-        let keep = match medium.rng.below(4) {
-            0 => Keep::Nothing,
-            1 => Keep::Everything,
-            _ => Keep::Some(medium.rng.within(50_000..950_000) as u32),
-        };
-        medium.crash(keep)
+        let crash = &mut Crash::draw(4, &mut medium.rng);
+        let names = medium.drive.crash_dirs(Order::Any, crash);
+        medium.drive.drop_nameless();
+        let sectors = medium.drive.crash_files(crash);
+        medium.end_run();
+        CrashReport {
+            kept: sectors.kept,
+            lost: sectors.lost,
+            lost_names: names.lost,
+        }
     }
 
     /// Flips one bit in a non-empty part of a file with this prefix, on the medium and in memory. There must
@@ -203,8 +205,7 @@ impl SimDisk {
         let medium = &mut *self.medium();
         let files = medium.files_of(name);
         let file = medium.rng.pick(&files);
-        let file = medium.files.get_mut(&file).expect("a linked file exists");
-        file.flip(&mut medium.rng);
+        medium.drive.file(file).flip(&mut medium.rng);
         medium.note_corrupt(name);
     }
 
@@ -214,7 +215,7 @@ impl SimDisk {
     pub fn lose_write(&self, name: &str, but: usize, cached: bool, astray: bool) -> bool {
         let medium = &mut *self.medium();
         let files = medium.files_of(name);
-        let file = files.first().and_then(|id| medium.files.get_mut(id));
+        let file = files.first().and_then(|id| medium.drive.files.get_mut(id));
         let lost = file.is_some_and(|file| file.lose_write(but, cached, astray, &mut medium.rng));
         medium.note_corrupt(name);
         lost
@@ -224,7 +225,7 @@ impl SimDisk {
     pub fn is_corrupt(&self, name: &str) -> bool {
         let medium = self.medium();
         let mut files = medium.files_of(name).into_iter();
-        files.any(|id| medium.files[&id].is_corrupt())
+        files.any(|id| medium.drive.files[&id].is_corrupt())
     }
 
     /// Whether any of these bytes of a file with this prefix was corrupt at some time since the last
@@ -244,33 +245,22 @@ impl SimDisk {
     /// A separate disk with only the data that is certain to survive. This is the worst that a crash could
     /// leave now.
     pub fn durable_copy(&self) -> SimDisk {
-        self.durable_part("", file::Contents::durable_only)
+        self.durable_view("")
     }
 
-    /// Like [`durable_copy`](SimDisk::durable_copy), but only for files with this prefix and only for
-    /// reading. This disk must not crash.
+    /// Like [`durable_copy`](SimDisk::durable_copy), but only for files with this prefix.
     pub fn durable_view(&self, prefix: &str) -> SimDisk {
-        self.durable_part(prefix, file::Contents::durable_view)
-    }
-
-    fn durable_part(&self, prefix: &str, copy_of: impl Fn(&Contents) -> Contents) -> SimDisk {
-        let medium = self.medium();
+        let drive = &self.medium().drive;
+        let names = drive
+            .durable_names()
+            .iter()
+            .filter(|(name, _)| name.starts_with(prefix));
+        let mut names = Vec::from_iter(names);
+        // A crash draws for the files in the order of their creation.
+        names.sort_by_key(|(_, id)| **id);
+        let file = |(name, id): (&String, _)| (name.clone(), drive.files[id].durable_only());
         let copy = SimDisk::new(Rng::new(0));
-        {
-            let mut new = copy.medium();
-            let names = medium.durable_names.iter();
-            new.durable_names = names
-                .filter(|(name, _)| name.starts_with(prefix))
-                .map(|(name, id)| (name.clone(), *id))
-                .collect();
-            new.files = new
-                .durable_names
-                .values()
-                .map(|id| (*id, copy_of(&medium.files[id])))
-                .collect();
-            new.names = new.durable_names.clone();
-            new.next_id = medium.next_id;
-        }
+        copy.medium().drive = Drive::of(names.into_iter().map(file));
         copy
     }
 }

@@ -5,9 +5,8 @@ use std::sync::{Arc, MutexGuard};
 
 use quorate_base::{Disk, DiskFile};
 
-use super::file::Contents;
-use super::medium::{FileId, Medium};
-use super::{Blow, STORE, SimDisk};
+use super::medium::Medium;
+use super::{Blow, Inode, ROOT, STORE, SimDisk};
 
 /// The view of one run of a machine.
 #[derive(Clone, Debug)]
@@ -27,14 +26,15 @@ impl Mounted {
 impl Disk for Mounted {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let mut medium = self.medium()?;
-        let id = match medium.names.get(name) {
+        let id = match medium.drive.names().get(name) {
             Some(id) => *id,
             None if !create => return Err(io::Error::from(io::ErrorKind::NotFound)),
             None => {
-                let id = medium.next_id;
-                medium.next_id += 1;
-                medium.files.insert(id, Contents::empty(name.starts_with(STORE)));
-                medium.change_name(Some((name.to_owned(), id)), None)?;
+                let id = medium.drive.create(ROOT, name);
+                if name.starts_with(STORE) {
+                    medium.drive.file(id).remember_writes();
+                }
+                medium.finish()?;
                 id
             }
         };
@@ -45,21 +45,19 @@ impl Disk for Mounted {
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(self.medium()?.names.keys().cloned().collect())
+        Ok(self.medium()?.drive.names().keys().cloned().collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut medium = self.medium()?;
-        let id = *medium.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-        medium.change_name(Some((to.to_owned(), id)), Some(from.to_owned()))
+        medium.drive.rename(ROOT, from, to)?;
+        medium.finish()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut medium = self.medium()?;
-        if !medium.names.contains_key(name) {
-            return Err(io::Error::from(io::ErrorKind::NotFound));
-        }
-        medium.change_name(None, Some(name.to_owned()))
+        medium.drive.remove(ROOT, name)?;
+        medium.finish()
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -67,12 +65,10 @@ impl Disk for Mounted {
         if medium.count_operation() {
             return Err(io::Error::other("power failed inside a directory sync"));
         }
-        if medium.armed == Some((0, Blow::DirSyncError)) && !medium.changes.is_empty() {
+        if medium.armed == Some((0, Blow::DirSyncError)) && medium.drive.unsynced_changes() > 0 {
             return Err(medium.fail_sync_dir());
         }
-        for change in std::mem::take(&mut medium.changes) {
-            change.carry_out(&mut medium.durable_names);
-        }
+        medium.drive.sync_dir(ROOT);
         Ok(())
     }
 }
@@ -81,12 +77,12 @@ impl Disk for Mounted {
 #[derive(Debug)]
 struct OpenFile {
     view: Mounted,
-    id: FileId,
+    id: Inode,
 }
 
 impl DiskFile for OpenFile {
     fn len(&self) -> io::Result<u64> {
-        Ok(self.view.medium()?.files[&self.id].now.len() as u64)
+        Ok(self.view.medium()?.drive.size(self.id))
     }
 
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
@@ -96,12 +92,7 @@ impl DiskFile for OpenFile {
             Some((left, Blow::ReadError)) => *left -= 1,
             _ => {}
         }
-        let now = &medium.files[&self.id].now;
-        let start = usize::try_from(offset).map_err(io::Error::other)?;
-        if !now.read(start, buf) {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok(())
+        medium.drive.files[&self.id].read_at(offset, buf)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
@@ -124,8 +115,7 @@ impl DiskFile for OpenFile {
     fn set_len(&self, len: u64) -> io::Result<()> {
         let mut medium = self.view.medium()?;
         medium.make_room(self.id, len)?;
-        let file = medium.files.get_mut(&self.id).expect("an open file exists");
-        file.set_len(len as usize);
+        medium.drive.file(self.id).set_len(len as usize);
         medium.finish()
     }
 }

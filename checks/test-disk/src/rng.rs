@@ -1,6 +1,5 @@
 //! The simulator's only source of random numbers, and its hash function. Both use plain arithmetic on 64-bit
-//! numbers, so a seed gives the same run on every machine. Nothing else in this crate may draw a random
-//! number.
+//! numbers, so a seed gives the same run on every machine.
 
 use std::ops::Range;
 

@@ -4,7 +4,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-const PAGE: usize = 4096;
+/// The unit of writes to the medium. A crash keeps a sector or loses it.
+pub const SECTOR: usize = 512;
+pub(super) const PAGE: usize = 4096;
+const SECTORS_PER_PAGE: usize = PAGE / SECTOR;
+
+pub(super) type Sector = [u8; SECTOR];
 
 /// The bytes of a file.
 #[derive(Clone, Debug, Default)]
@@ -32,7 +37,9 @@ impl Image {
     /// Cuts the file, or adds zeros.
     pub fn set_len(&mut self, len: usize) {
         self.pages.resize(len.div_ceil(PAGE), None);
-        if let Some(Some(last)) = self.pages.get_mut(len / PAGE) {
+        if len < self.len
+            && let Some(Some(last)) = self.pages.get_mut(len / PAGE)
+        {
             Arc::make_mut(last)[len % PAGE..].fill(0);
         }
         self.len = len;
@@ -70,6 +77,44 @@ impl Image {
             let page = self.pages[page].get_or_insert_with(|| Arc::new([0; PAGE]));
             Arc::make_mut(page)[within].copy_from_slice(&data[place]);
         }
+    }
+
+    /// A sector, with zeros after the end of the file.
+    pub fn sector(&self, number: usize) -> &Sector {
+        match self.pages.get(number / SECTORS_PER_PAGE) {
+            Some(Some(page)) => &page.as_chunks().0[number % SECTORS_PER_PAGE],
+            _ => &[0; SECTOR],
+        }
+    }
+
+    /// Writes the part of a sector that is before `end`.
+    pub fn write_sector(&mut self, number: usize, sector: &Sector, end: usize) {
+        let start = number * SECTOR;
+        if start < end {
+            self.write(start, &sector[..SECTOR.min(end - start)]);
+        }
+    }
+
+    /// Takes the length of `other`, and these of its sectors, in ascending order.
+    pub fn copy_from(&mut self, other: &Image, sectors: &[usize]) {
+        self.set_len(other.len);
+        for run in sectors.chunk_by(|a, b| a / SECTORS_PER_PAGE == b / SECTORS_PER_PAGE) {
+            if run.len() == SECTORS_PER_PAGE {
+                let page = run[0] / SECTORS_PER_PAGE;
+                self.pages[page].clone_from(&other.pages[page]);
+            } else {
+                run.iter()
+                    .for_each(|n| self.write_sector(*n, other.sector(*n), other.len));
+            }
+        }
+    }
+
+    /// The sectors of this file that `other` does not have.
+    pub fn differences(&self, other: &Image) -> impl Iterator<Item = usize> {
+        (0..self.pages.len())
+            .filter(|page| &self.pages[*page] != other.pages.get(*page).unwrap_or(&None))
+            .flat_map(|page| page * SECTORS_PER_PAGE..(page + 1) * SECTORS_PER_PAGE)
+            .filter(|n| n * SECTOR < self.len && self.sector(*n) != other.sector(*n))
     }
 
     /// The parts of these bytes that are in pages which have been written.
