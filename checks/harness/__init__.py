@@ -8,11 +8,18 @@ A check that needs a single server, or starts its servers in an unusual way, use
 so a check that injects a fault declares it first: `member.judge.explain("full-disk")`.
 """
 
+from pathlib import Path
+
 from checks.harness.cluster import Cluster
 from checks.harness.member import Member, Place, environment, member_flags, on_loopback
 from checks.harness.ports import free_port, free_ports
+from checks.harness.skipping import missing_program, skip
 from checks.harness.waiting import Failed, Timeout, wait_for
 
+# The repository.
+ROOT = Path(__file__).resolve().parents[2]
+
 __all__ = [
-    "Cluster", "Failed", "Member", "Place", "Timeout", "environment", "free_port", "free_ports", "member_flags", "on_loopback", "wait_for",
+    "ROOT", "Cluster", "Failed", "Member", "Place", "Timeout", "environment", "free_port", "free_ports", "member_flags", "missing_program",
+    "on_loopback", "skip", "wait_for",
 ]

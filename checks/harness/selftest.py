@@ -3,6 +3,7 @@
 Each case runs in a process of its own, which ignores the launcher's exception, as a careless check might.
 """
 
+import os
 import shutil
 import subprocess
 import sys
@@ -75,19 +76,27 @@ CASES: dict[Callable[[Cluster, Member], None], str] = {
 }
 
 
+def skips_only_outside_ci() -> bool:
+    command = [sys.executable, "-c", "from checks.harness import skip; skip('a reason')"]
+    outside = {name: value for name, value in os.environ.items() if name != "CI"}
+    runs = [subprocess.run(command, env=env, capture_output=True, text=True) for env in (outside, outside | {"CI": "true"})]
+    return [(run.returncode, run.stdout) for run in runs] == [(0, "skipped: a reason\n"), (1, "")]
+
+
 def main(quorate: str, name: str = "") -> int:
     if name:
         with suppress(Failed), Cluster("quorate", [quorate, "serve"]) as cluster:
             next(case for case in CASES if case.__name__ == name)(cluster, cluster.members[0])
             print("done")
         return 0
-    failed = 0
+    if failed := int(not skips_only_outside_ci()):
+        print("FAILED skips_only_outside_ci")
     for case, finding in CASES.items():
         run = subprocess.run([sys.executable, "-m", "checks.harness.selftest", quorate, case.__name__], capture_output=True, text=True)
         if run.stdout != "done\n" or run.returncode != bool(finding) or finding not in run.stderr:
             failed += 1
             print(f"FAILED {case.__name__}: {run}")
-    print(f"{len(CASES) - failed} passed, {failed} failed")
+    print(f"{len(CASES) + 1 - failed} passed, {failed} failed")
     return int(failed > 0)
 
 

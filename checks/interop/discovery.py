@@ -1,13 +1,12 @@
 """Members and clients that find their cluster by DNS, as `--discovery-srv` says. Needs root: the name server and the file that
 names it are those of a namespace of its own.
 
-Usage: python3 -m checks.interop.discovery [--required] QUORATE [ETCD]
+Usage: python3 -m checks.interop.discovery QUORATE [ETCD]
 
-With a real etcd the same set-up runs on that, too. --required: without root this fails instead of being skipped."""
+With a real etcd the same set-up runs on that, too."""
 
 import os
 import pathlib
-import shutil
 import socket
 import struct
 import subprocess
@@ -16,7 +15,7 @@ import tempfile
 import threading
 import time
 
-from checks.harness import Member, Place, member_flags
+from checks.harness import Member, Place, member_flags, missing_program, skip
 
 DOMAIN = "example.org"
 HOSTS = {f"n{k}.{DOMAIN}": f"127.0.1.{k}" for k in (1, 2, 3)}
@@ -121,10 +120,10 @@ def gateway(etcd: pathlib.Path, quorate: str, directory: pathlib.Path) -> int:
 
 def main() -> None:
     """Runs all checks, in a namespace of their own."""
-    arguments = [argument for argument in sys.argv[1:] if argument != "--required"]
+    arguments = sys.argv[1:]
     if INSIDE not in os.environ:
-        if os.geteuid() != 0 or shutil.which("unshare") is None:
-            sys.exit("root is needed" if "--required" in sys.argv else print("skipped: this needs root"))
+        if reason := "namespaces need root" if os.geteuid() else missing_program("unshare", "ip"):
+            return skip(reason)
         command = ["unshare", "--mount", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"]
         os.environ[INSIDE] = "1"
         os.execvp("unshare", [*command, sys.executable, *sys.orig_argv[1:]])
@@ -143,6 +142,8 @@ def main() -> None:
         passed += gateway(links[0], quorate, directory)
         if len(arguments) > 1:
             passed += check("etcd", [os.path.abspath(arguments[1])], [str(links[1])], directory)
+        else:
+            skip("the comparison with etcd needs the argument ETCD")
     print(f"{passed} passed, 0 failed")
 
 

@@ -7,8 +7,7 @@ entry was written had ended on each member, and when the answer began to leave. 
 A checker that never objects proves nothing, so it is then given traces that were tampered with, and servers whose syncs `strace`
 has turned into nothing, and must object to each.
 
-Usage: python3 -m checks.interop.durability [--required] QUORATE ETCD-CLIENT-PROGRAM. Without `strace` it says so and passes, unless it is required, as it
-is with `CI` set.
+Usage: python3 -m checks.interop.durability QUORATE ETCD-CLIENT-PROGRAM
 """
 
 import http.client
@@ -21,7 +20,7 @@ import tempfile
 import threading
 from base64 import b64encode
 
-from checks.harness import Cluster
+from checks.harness import Cluster, skip
 from checks.interop import strace
 from checks.interop.doctored import DOCTORED, NotApplicable
 from checks.interop.evidence import Log, answers
@@ -243,13 +242,11 @@ def check(quorate, client, dir):
 
 
 def main():
-    arguments = [argument for argument in sys.argv[1:] if argument != "--required"]
+    arguments = sys.argv[1:]
     if len(arguments) != 2:
         sys.exit(__doc__)
-    reason = strace.missing()
-    if reason:
-        print(f"skipped: {reason}")
-        sys.exit(1 if "--required" in sys.argv or "CI" in os.environ else 0)
+    if reason := strace.missing():
+        return skip(reason)
     quorate, client = [os.path.abspath(arguments[0]), "serve"], os.path.abspath(arguments[1])
     with tempfile.TemporaryDirectory(prefix="durability-") as dir:
         passed, failures = check(quorate, client, dir)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import ExitStack
 from typing import Any
 
-from checks.harness import Cluster, free_port
+from checks.harness import Cluster, free_port, missing_program, skip
 from checks.interop.histories import ENVIRONMENT, PATIENCE, wait_until
 from checks.interop.run import program
 
@@ -148,6 +148,9 @@ def main() -> None:
     args = parser.parse_args()
     passed = failed = 0
     for etcd in args.etcd:
+        if reason := missing_program(etcd):
+            skip(reason)
+            continue
         server = [etcd] if args.reference else [args.quorate, "serve"]
         with Cluster("proxy", server, flags=("--bcrypt-cost=4",)) as cluster, ExitStack() as stack:
             proxy, member = start_proxy(stack, cluster, etcd), Client(stack, cluster, cluster.endpoints[0])

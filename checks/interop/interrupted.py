@@ -1,10 +1,10 @@
 """Kills what makes a data directory, and fills its disk, at each call by which it writes.
 
-Usage: python3 -m checks.interop.interrupted [--required] QUORATE [ETCD] [--points N]
+Usage: python3 -m checks.interop.interrupted QUORATE [ETCD] [--points N]
 A snapshot and a backup are restored, a data directory of ETCD is imported, and a live ETCD is copied and replaced. Each command is killed at
 one call after another, or finds the disk full from there on. No server may start on what it leaves, unless that is complete. Then the same
 command runs again, and must make what it makes undisturbed, or say that it was done already.
-Ends with exit code 1 if a member serves anything else, or if most faults hit nothing. With --required it also fails where nothing can be traced.
+Ends with exit code 1 if a member serves anything else, or if most faults hit nothing.
 """
 
 import argparse
@@ -20,7 +20,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from checks.harness import Cluster, Member, Place
+from checks.harness import Cluster, Member, Place, skip
 from checks.interop import strace
 from checks.interop.snapshots import b64, everything, fill, post
 
@@ -197,12 +197,12 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("quorate")
     parser.add_argument("etcd", nargs="?")
-    parser.add_argument("--required", action="store_true")
     parser.add_argument("--points", type=int, default=12, help="interrupt a command with each fault at so many calls")
     args = parser.parse_args()
     if reason := strace.missing():
-        print(f"skipped: {reason}")
-        raise SystemExit(1 if args.required else 0)
+        return skip(reason)
+    if not args.etcd:
+        skip("imports and migrations need the argument ETCD")
     quorate = os.path.abspath(args.quorate)
     with tempfile.TemporaryDirectory(prefix="interop-interrupted-") as scratch:
         every = Interrupted(quorate, scratch, args.points)

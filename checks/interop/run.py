@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import sys
 
-from checks.harness import Cluster
+from checks.harness import Cluster, skip
 from checks.interop import checks
 
 
@@ -77,6 +77,8 @@ def main():
             good, bad = run_client(os.path.abspath(sys.argv[2]), kind, command)
             passed += good
             failures += [f"{kind}: etcd-client: {bad} checks"] if bad else []
+    else:
+        skip("the Rust client needs the argument ETCD-CLIENT-PROGRAM")
 
     for text in failures:
         print(f"FAILED {text}")

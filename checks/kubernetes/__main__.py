@@ -15,6 +15,7 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from checks.harness import skip
 from checks.kubernetes import control_plane, network
 from checks.kubernetes.nodes import Nodes
 from checks.kubernetes.release import Release
@@ -44,6 +45,8 @@ def isolate(args: argparse.Namespace) -> int:
         sys.exit(f"not found: {', '.join(missing)}")
     if os.geteuid() != 0:
         sys.exit("the namespaces need root")
+    if not args.old:
+        skip("without --old, upgrades change only the image's tag")
     directory = tempfile.mkdtemp(prefix="quorate-kubernetes-")
     unshare = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     command = [*unshare, sys.executable, *sys.orig_argv[1:], "--inside", directory]

@@ -16,9 +16,8 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks.harness import Cluster, Failed
+from checks.harness import ROOT, Cluster, Failed, missing_program, skip
 
-ROOT = Path(__file__).resolve().parents[2]
 CONCEPTS = ROOT / "docs/concepts.md"
 GUIDE = ROOT / "docs/using-the-store.md"
 MARKER = re.compile(r"^\s*(?://|#) (?:example: \w+|end of examples)\n", re.MULTILINE)
@@ -101,6 +100,9 @@ def main() -> int:
     parser.add_argument("--only", nargs="+", choices=names, default=names, help="the examples to run")
     options = parser.parse_args()
     quorate = str(options.quorate.resolve())
+    if "go" in options.only and (reason := missing_program("go")):
+        skip(f"the Go examples: {reason}")
+        options.only.remove("go")
     failed = 0
     for name in options.only:
         try:

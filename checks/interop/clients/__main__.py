@@ -19,7 +19,7 @@ import subprocess
 import sys
 import threading
 
-from checks.harness import Cluster
+from checks.harness import Cluster, skip
 from checks.harness.certificates import Authority
 from checks.interop.clients import programs
 from checks.interop.clients.programs import Client, Missing
@@ -155,7 +155,7 @@ def check(kind: str, command: list[str], etcdctl: str, clients: list[Client]) ->
             run.thread.join()
             print(f"{run.client.name} against {kind}: {run.passed} passed, {len(run.failures)} failed")
             for reason in run.skipped:
-                print(f"  {reason}")
+                skip(f"{run.client.name} against {kind}: {reason.removeprefix('skipped ')}")
             for failure in run.failures:
                 print(f"  FAILED {failure}")
     return sum(run.passed for run in runs), sum(len(run.failures) for run in runs)
@@ -170,19 +170,15 @@ def main() -> None:
         Client("etcdctl", [sys.executable, "-m", f"{__package__}.with_etcdctl"], {"ETCDCTL": etcdctl}),
         Client("etcd-client (Rust)", [rust, "secured"]),
     ]
-    missing = []
     if importlib.util.find_spec("etcd3"):
         clients.append(Client("etcd3 (Python)", [sys.executable, "-m", f"{__package__}.with_etcd3"]))
     else:
-        missing.append("etcd3: install what clients/requirements.txt names")
+        skip("etcd3: install what clients/requirements.txt names")
     try:
         clients.append(Client("clientv3 (Go)", programs.go(os.path.dirname(rust))))
     except Missing as lacking:
-        missing.append(f"clientv3: {lacking}")
-    for reason in missing:
-        print(f"skipped: {reason}")
-    failed = len(missing) if "CI" in os.environ else 0
-    passed = 0
+        skip(f"clientv3: {lacking}")
+    passed = failed = 0
     for kind, command in [("etcd", [program("ETCD", "etcd")]), ("quorate", [quorate, "serve"])]:
         good, bad = check(kind, command, etcdctl, clients)
         passed, failed = passed + good, failed + bad

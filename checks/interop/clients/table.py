@@ -7,7 +7,7 @@ A program is called with one endpoint. It prints `saw STEP: ANSWER` for what mus
 then `ok FEATURE` or `FAILED FEATURE: WHY`. What it says nothing of its client does not have.
 
 What the programs need is installed into a directory at the first call. A client whose language is not on this
-machine is skipped, and the table says so. With `CI` set that is a failure.
+machine is skipped. With `CI` set that is a failure.
 """
 
 import argparse
@@ -21,7 +21,7 @@ from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
-from checks.harness import Cluster
+from checks.harness import Cluster, skip
 from checks.interop.clients import programs
 from checks.interop.clients.programs import Client, Missing
 from checks.interop.run import program, version
@@ -173,14 +173,15 @@ def main() -> None:
     said = parser.parse_args()
     etcd = os.path.abspath(program("ETCD", "etcd"))
     made = clients(etcd, os.path.abspath(said.rust), os.path.abspath(said.dir))
-    rows, skipped = {}, []
+    rows, skipped = {}, False
     for name, make in made.items():
         if said.client and not any(wanted in name for wanted in said.client):
             continue
         try:
             client = make()
         except Missing as missing:
-            skipped.append(f"{name} is skipped: {missing}")
+            skip(f"{name}: {missing}")
+            skipped = True
             continue
         rows[name] = compare(client, [etcd], [os.path.abspath(said.quorate), "serve"])
         good = sum(not wrong for wrong in rows[name].values())
@@ -193,9 +194,8 @@ def main() -> None:
     if rows:
         print(f"\nBeside etcd {'.'.join(map(str, version(etcd)))}:")
         print_table(rows)
-    print(*skipped, sep="\n")
     cells = [wrong for row in rows.values() for wrong in row.values()]
-    failed = sum(map(bool, cells)) + (len(skipped) if "CI" in os.environ else 0)
+    failed = sum(map(bool, cells))
     print(f"{len(cells) - sum(map(bool, cells))} passed, {failed} failed")
     sys.exit(1 if failed else 0)
 
