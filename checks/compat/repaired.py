@@ -14,8 +14,7 @@ from typing import Any
 
 from checks.harness import Member, Place, environment, member_flags
 from checks.interop.backups import b64, wait_for
-from checks.pairs.faults import diverge
-from checks.pairs.ledger import PIVOT
+from checks.processes.damage import PIVOT, diverge
 
 # The data of a former cluster, which may have the only copy of a write.
 KEPT = ("quorate-replaced/store", "quorate-replaced/rejoin-keep")

@@ -5,14 +5,11 @@ after the start of its last acknowledged renewal. That is what Patroni assumes. 
 reach their member, so an isolated leader that acknowledges a renewal or an acquire causes an overlap. No lock-delay adds a margin.
 """
 
-import ctypes
 import itertools
-import os
 import threading
 import time
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -38,23 +35,6 @@ class IsolatedQuorate(Quorate):
             [f"{host}:{port}" for host in self.links.addresses] for port in (8500, 2380, 2379)
         )
         return [*self.links.inside(self.links.spaces[i]), *super().command(i)]
-
-
-@contextmanager
-def entered(namespace: str) -> Iterator[None]:
-    """Moves this thread, and the threads that it starts, into a network namespace."""
-
-    def enter(descriptor: int) -> None:
-        # os.setns requires Python 3.12.
-        if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
-            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-
-    with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{namespace}") as target:
-        enter(target.fileno())
-        try:
-            yield
-        finally:
-            enter(original.fileno())
 
 
 @dataclass
@@ -122,7 +102,7 @@ def partitions(part: Part) -> None:
     contest = Contest()
     with (
         network.Network("consul", 3) as links,
-        entered(links.hub),
+        links.entered(),
         part.cluster(IsolatedQuorate(part.binary(), links)) as servers,
         ThreadPoolExecutor(3 * CONTENDERS_PER_MEMBER) as pool,
     ):

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
+from urllib.parse import urlsplit
 
 from checks.harness.judge import Judge, verdict
 from checks.harness.ports import free_port
@@ -38,6 +39,10 @@ class Place:
     @classmethod
     def local(cls, data_dir: str) -> Self:
         return cls(f"http://127.0.0.1:{free_port()}", f"http://127.0.0.1:{free_port()}", data_dir)
+
+    @property
+    def host(self) -> str:
+        return str(urlsplit(self.client_url).hostname)
 
     def use_tls(self) -> None:
         for name in ("client_url", "peer_url", "listens"):
@@ -92,6 +97,10 @@ class Member:
         self.kill()
         if not failure:
             verdict(self.judge)
+
+    @property
+    def data(self) -> Path:
+        return Path(self.place.data_dir)
 
     def is_quorate(self) -> bool:
         """It may run under a tracer, or through a link with etcd's name."""

@@ -2,11 +2,14 @@
 are. Cuts are made where packets come in, so each direction is cut for itself, and connections that exist are cut like new ones.
 """
 
+import ctypes
 import os
-import shutil
-import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from typing import Self
 
-from checks.harness import Failed, Place
+from checks.harness import Failed, Place, missing_program
+from checks.harness.commands import execute, output
 
 RULES = """
 table inet faults {
@@ -17,20 +20,12 @@ table inet faults {
 CLIENTS = "10.213.0.254"
 
 
-def run(*command, input=None):
-    done = subprocess.run(command, input=input, capture_output=True, text=True, timeout=60)
-    if done.returncode:
-        raise Failed(f"{' '.join(command)}: {done.stderr.strip()}")
-    return done.stdout
-
-
-def missing():
+def missing() -> str | None:
     """Why there can be no such network here; `None` if there can."""
     if os.geteuid() != 0:
         return "network namespaces need root"
-    for program in ("ip", "nft"):
-        if not shutil.which(program):
-            return f"{program} is not installed"
+    if reason := missing_program("ip", "nft"):
+        return reason
     try:
         with Network("probe", 1):
             return None
@@ -41,19 +36,21 @@ def missing():
 class Network:
     """`count` namespaces, as long as the `with` block."""
 
-    def __init__(self, name, count):
+    def __init__(self, name: str, count: int) -> None:
         unique = f"quorate-{os.getpid()}-{name}"
         self.hub = f"{unique}-hub"
         self.spaces = [f"{unique}-{k + 1}" for k in range(count)]
         self.addresses = [f"10.213.0.{k + 1}" for k in range(count)]
-        self.made = []
+        self.made: list[str] = []
+        # The namespaces that drop packets.
+        self.filtering: set[str] = set()
 
-    def __enter__(self):
+    def __enter__(self) -> Self:
         try:
             self.make(self.hub)
-            run("ip", "-n", self.hub, "link", "add", "bridge", "type", "bridge")
-            run("ip", "-n", self.hub, "address", "add", f"{CLIENTS}/24", "dev", "bridge")
-            run("ip", "-n", self.hub, "link", "set", "bridge", "up")
+            output("ip", "-n", self.hub, "link", "add", "bridge", "type", "bridge")
+            output("ip", "-n", self.hub, "address", "add", f"{CLIENTS}/24", "dev", "bridge")
+            output("ip", "-n", self.hub, "link", "set", "bridge", "up")
             for number, (space, address) in enumerate(zip(self.spaces, self.addresses)):
                 self.join(number, space, address)
         except BaseException:
@@ -61,49 +58,56 @@ class Network:
             raise
         return self
 
-    def make(self, space):
-        run("ip", "netns", "add", space)
+    def make(self, space: str) -> None:
+        output("ip", "netns", "add", space)
         self.made.append(space)
-        run("ip", "-n", space, "link", "set", "lo", "up")
+        output("ip", "-n", space, "link", "set", "lo", "up")
 
-    def join(self, number, space, address):
+    def join(self, number: int, space: str, address: str) -> None:
         self.make(space)
         port = f"port{number}"
-        run("ip", "-n", self.hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", space)
-        run("ip", "-n", self.hub, "link", "set", port, "master", "bridge", "up")
-        run("ip", "-n", space, "address", "add", f"{address}/24", "dev", "eth0")
-        run("ip", "-n", space, "link", "set", "eth0", "up")
-        run("ip", "netns", "exec", space, "nft", "-f", "-", input=RULES)
+        output("ip", "-n", self.hub, "link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", space)
+        output("ip", "-n", self.hub, "link", "set", port, "master", "bridge", "up")
+        output("ip", "-n", space, "address", "add", f"{address}/24", "dev", "eth0")
+        output("ip", "-n", space, "link", "set", "eth0", "up")
+        output("ip", "netns", "exec", space, "nft", "-f", "-", input=RULES)
 
-    def __exit__(self, *_):
+    def __exit__(self, *_: object) -> None:
         for space in self.made:
-            subprocess.run(["ip", "netns", "del", space], capture_output=True, timeout=60)
+            execute("ip", "netns", "del", space)
 
-    def inside(self, space):
+    def inside(self, space: str) -> list[str]:
         """What a command begins with that runs there."""
         return ["ip", "netns", "exec", space]
 
-    def places(self, dir):
-        return [
-            Place(f"http://{address}:2379", f"http://{address}:2380", os.path.join(dir, f"n{k + 1}"), self.inside(space))
-            for k, (space, address) in enumerate(zip(self.spaces, self.addresses))
-        ]
+    @contextmanager
+    def entered(self) -> Iterator[None]:
+        """Moves this thread, and the threads and processes that it starts, to the clients' namespace."""
 
-    def rule(self, at, *words):
-        run(*self.inside(self.spaces[at]), "nft", *words)
+        def enter(descriptor: int) -> None:
+            # os.setns requires Python 3.12.
+            if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
+                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
-    def cut(self, sender, receiver):
-        """From now on the one does not hear the other. The other direction stays."""
-        self.rule(receiver, "add", "element", "inet", "faults", "unheard", "{", self.addresses[sender], "}")
+        with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{self.hub}") as target:
+            enter(target.fileno())
+            try:
+                yield
+            finally:
+                enter(original.fileno())
 
-    def cut_both(self, one, other):
-        self.cut(one, other)
-        self.cut(other, one)
+    def place(self, host: int, data_dir: str) -> Place:
+        return Place(f"http://{self.addresses[host]}:2379", f"http://{self.addresses[host]}:2380", data_dir, self.inside(self.spaces[host]))
 
-    def cut_clients(self, member):
-        """The member does not hear its clients any more."""
-        self.rule(member, "add", "element", "inet", "faults", "unheard", "{", CLIENTS, "}")
+    def drop(self, senders: list[str], receiver: str) -> None:
+        """From now on the receiver gets no packets from these addresses. The other direction stays."""
+        space = self.spaces[self.addresses.index(receiver)]
+        self.filtering.add(space)
+        output(*self.inside(space), "nft", f"add element inet faults unheard {{ {', '.join(senders)} }}")
 
-    def heal(self):
-        for at in range(len(self.spaces)):
-            self.rule(at, "flush", "set", "inet", "faults", "unheard")
+    def cut(self, sender: int, receiver: int) -> None:
+        self.drop([self.addresses[sender]], self.addresses[receiver])
+
+    def heal(self) -> None:
+        while self.filtering:
+            output(*self.inside(self.filtering.pop()), "nft", "flush set inet faults unheard")

@@ -1,0 +1,1 @@
+"""Real processes under injected faults. `python3 -m checks.processes --help` lists the scenarios."""

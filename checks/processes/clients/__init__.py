@@ -1,0 +1,1 @@
+"""Clients of the three protocols, which tell expected errors from failures."""

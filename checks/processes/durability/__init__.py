@@ -1,0 +1,1 @@
+"""Checks from system call traces that a put is durable before it is acknowledged."""
