@@ -1,63 +1,14 @@
-//! A disk whose power can fail, over any other disk. It passes every change on at once, and remembers what a
-//! sync would make durable. So a power failure can undo any part of the rest. A seed decides what survives,
-//! sector by sector and name by name.
+//! A disk whose power can fail, over any other disk. It passes every call on at once, and repeats the changes on the
+//! model of `quorate-test-disk`. After a power failure, it undoes on the disk below what the model has lost.
 
-mod file;
-
-use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::{Disk, DiskFile};
+use quorate_test_disk::rng::Rng;
+use quorate_test_disk::{Contents, Crash, Drive, Inode, Order, ROOT, SECTOR};
 
 use crate::medium::Medium;
-use crate::random::Random;
-use file::Tracked;
-
-/// A disk writes a sector whole or not at all.
-pub(crate) const SECTOR: u64 = 512;
-
-/// Files that lost their name, but not durably, get this prefix and a number as their name below.
-const SET_ASIDE: &str = "conformance-parked-";
-
-type FileId = u64;
-
-/// How much unsynced data survives a power failure.
-#[derive(Clone, Copy, Debug)]
-enum Keep {
-    Nothing,
-    Everything,
-    /// This many of eight changes.
-    Some(u64),
-}
-
-impl Keep {
-    fn draw(self, random: &mut Random) -> bool {
-        match self {
-            Keep::Nothing => false,
-            Keep::Everything => true,
-            Keep::Some(odds) => random.below(8) < odds,
-        }
-    }
-}
-
-/// A change of names that is not durable yet. A rename changes two at once.
-#[derive(Clone, Debug)]
-struct Change {
-    set: Option<(String, FileId)>,
-    unset: Option<String>,
-}
-
-impl Change {
-    fn apply(&self, names: &mut BTreeMap<String, FileId>) {
-        if let Some(name) = &self.unset {
-            names.remove(name);
-        }
-        if let Some((name, id)) = &self.set {
-            names.insert(name.clone(), *id);
-        }
-    }
-}
 
 /// A disk whose power can fail. Clones are the same disk.
 #[derive(Clone, Debug)]
@@ -66,46 +17,38 @@ pub struct CrashDisk(Arc<Mutex<State>>);
 #[derive(Debug)]
 struct State {
     inner: Arc<dyn Disk>,
-    random: Random,
+    model: Drive,
+    rng: Rng,
     /// The number of the machine's run. Handles of earlier runs fail.
     run: u64,
     off: bool,
     operations_left: Option<u64>,
     operations: u64,
-    files: BTreeMap<FileId, Tracked>,
-    names: BTreeMap<String, FileId>,
-    durable_names: BTreeMap<String, FileId>,
-    changes: Vec<Change>,
-    next: FileId,
 }
 
 impl CrashDisk {
     /// Creates the disk over `inner`, which nobody else may use meanwhile. The contents of `inner` count as
-    /// durable.
+    /// durable. A copy of them is kept in memory.
     ///
     /// # Panics
-    /// If `inner` cannot be listed or its files cannot be opened.
+    /// If `inner` cannot be listed or its files cannot be read.
     pub fn over(inner: Arc<dyn Disk>, seed: u64) -> CrashDisk {
-        let mut state = State {
-            random: Random::new(seed),
+        let read = |name: String| {
+            let file = inner.open(&name, false).expect("its files can be opened");
+            let mut bytes = vec![0; file.len().expect("and have a length") as usize];
+            file.read_at(0, &mut bytes).expect("and can be read");
+            (name, Contents::of(&bytes))
+        };
+        let names = inner.list().expect("the disk below can be listed");
+        CrashDisk(Arc::new(Mutex::new(State {
+            model: Drive::of(names.into_iter().map(read)),
+            inner,
+            rng: Rng::new(seed),
             run: 0,
             off: false,
             operations_left: None,
             operations: 0,
-            files: BTreeMap::new(),
-            names: BTreeMap::new(),
-            durable_names: BTreeMap::new(),
-            changes: Vec::new(),
-            next: 0,
-            inner,
-        };
-        for name in state.inner.list().expect("the disk below can be listed") {
-            let file = state.inner.open(&name, false).expect("its files can be opened");
-            let id = state.track(file, name.clone()).expect("and have a length");
-            state.names.insert(name, id);
-        }
-        state.durable_names = state.names.clone();
-        CrashDisk(Arc::new(Mutex::new(state)))
+        })))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
@@ -168,13 +111,6 @@ impl Medium for CrashDisk {
 }
 
 impl State {
-    fn track(&mut self, file: Arc<dyn DiskFile>, place: String) -> io::Result<FileId> {
-        let id = self.next;
-        self.next += 1;
-        self.files.insert(id, Tracked::new(file, place)?);
-        Ok(id)
-    }
-
     /// Counts a changing operation after it was passed on. Fails if power fails inside it.
     fn finish(&mut self) -> io::Result<()> {
         self.operations += 1;
@@ -193,92 +129,38 @@ impl State {
         }
     }
 
-    fn move_to(&mut self, id: FileId, place: String) -> io::Result<()> {
-        let file = self.files.get_mut(&id).expect("a file with a name is tracked");
-        if file.place != place {
-            self.inner.rename(&file.place, &place)?;
-            file.place = place;
-        }
-        Ok(())
-    }
-
-    /// Renames a file below whose name is removed or goes to another file.
-    fn set_aside(&mut self, id: FileId) -> io::Result<()> {
-        self.move_to(id, format!("{SET_ASIDE}{id}"))
-    }
-
-    fn change(&mut self, change: Change) -> io::Result<()> {
-        change.apply(&mut self.names);
-        self.changes.push(change);
-        self.finish()
-    }
-
-    fn sync_dir(&mut self) -> io::Result<()> {
-        self.finish()?;
-        self.inner.sync_dir()?;
-        for change in std::mem::take(&mut self.changes) {
-            change.apply(&mut self.durable_names);
-        }
-        self.drop_nameless()
-    }
-
-    /// Removes files that no power failure can bring back. An open one keeps working through its handle.
-    fn drop_nameless(&mut self) -> io::Result<()> {
-        let named: Vec<FileId> = self
-            .names
-            .values()
-            .chain(self.durable_names.values())
-            .copied()
-            .collect();
-        for (_, file) in self.files.extract_if(.., |id, _| !named.contains(id)) {
-            self.inner.remove(&file.place)?;
-        }
-        Ok(())
-    }
-
     fn power_off(&mut self) -> io::Result<()> {
-        let keep = match self.random.below(4) {
-            0 => Keep::Nothing,
-            1 => Keep::Everything,
-            _ => Keep::Some(1 + self.random.below(7)),
-        };
-        for change in std::mem::take(&mut self.changes) {
-            if keep.draw(&mut self.random) {
-                change.apply(&mut self.durable_names);
+        let (before, mut after) = (&self.model, self.model.clone());
+        let crash = &mut Crash::draw(4, &mut self.rng);
+        after.crash_dirs(Order::Any, crash);
+        after.crash_files(crash);
+        let is_in_place = |name| before.names().get(name) == after.names().get(name);
+        for name in before.names().keys().filter(|name| !is_in_place(*name)) {
+            self.inner.remove(name)?;
+        }
+        let (empty, mut files) = (Contents::default(), Vec::new());
+        for (name, id) in after.names() {
+            let present = if is_in_place(name) {
+                &before.files[id]
+            } else {
+                &empty
+            };
+            let (file, survivor) = (self.inner.open(name, !is_in_place(name))?, &after.files[id]);
+            // Only the differences are written, so that mistakes of the disk below stay visible.
+            if survivor.len() != present.len() {
+                file.set_len(survivor.len() as u64)?;
             }
+            for start in survivor.differences(present).into_iter().map(|n| n * SECTOR) {
+                file.write_at(start as u64, &survivor.get(start, SECTOR))?;
+            }
+            file.sync()?;
+            files.push((name.clone(), survivor.clone()));
         }
-        for file in self.files.values_mut() {
-            file.power_off(keep, &mut self.random)?;
-        }
-        self.put_in_place()?;
+        // If only some of its renames survive, a file can have two names. It has then become two files.
+        self.model = Drive::of(files);
         self.run += 1;
         self.off = false;
         self.operations_left = None;
-        Ok(())
-    }
-
-    /// Gives the files below the names that survived.
-    fn put_in_place(&mut self) -> io::Result<()> {
-        let all: Vec<FileId> = self.files.keys().copied().collect();
-        all.into_iter().try_for_each(|id| self.set_aside(id))?;
-        let mut placed = BTreeMap::new();
-        for (name, id) in std::mem::take(&mut self.durable_names) {
-            // Of several renames only some may survive, so that a file has two names. It then becomes two
-            // files.
-            let id = match placed.values().any(|known| *known == id) {
-                false => id,
-                true => {
-                    let copy = self.inner.open(&format!("{SET_ASIDE}copy"), true)?;
-                    self.files[&id].copy_to(&*copy)?;
-                    self.track(copy, format!("{SET_ASIDE}copy"))?
-                }
-            };
-            self.move_to(id, name.clone())?;
-            placed.insert(name, id);
-        }
-        self.names = placed.clone();
-        self.durable_names = placed;
-        self.drop_nameless()?;
         self.inner.sync_dir()
     }
 }
@@ -302,58 +184,49 @@ fn powered(disk: &CrashDisk, run: u64) -> io::Result<MutexGuard<'_, State>> {
 impl Disk for Mounted {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
         let mut state = powered(&self.disk, self.run)?;
-        let id = match state.names.get(name) {
-            Some(id) => *id,
-            None if !create => return Err(io::ErrorKind::NotFound.into()),
-            None => {
-                let file = state.inner.open(name, true)?;
-                let id = state.track(file, name.to_owned())?;
-                state.change(Change {
-                    set: Some((name.to_owned(), id)),
-                    unset: None,
-                })?;
-                id
-            }
-        };
+        let file = state.inner.open(name, create)?;
+        if create && !state.model.names().contains_key(name) {
+            state.model.create(ROOT, name);
+            state.finish()?;
+        }
         Ok(Arc::new(OpenFile {
             disk: self.disk.clone(),
             run: self.run,
-            id,
-            file: state.files[&id].handle(),
+            id: state.model.child(ROOT, name)?,
+            file,
         }))
     }
 
     fn list(&self) -> io::Result<Vec<String>> {
-        Ok(powered(&self.disk, self.run)?.names.keys().cloned().collect())
+        Ok(powered(&self.disk, self.run)?
+            .model
+            .names()
+            .keys()
+            .cloned()
+            .collect())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = powered(&self.disk, self.run)?;
-        let id = *state.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-        if from != to {
-            if let Some(replaced) = state.names.get(to).copied() {
-                state.set_aside(replaced)?;
-            }
-            state.move_to(id, to.to_owned())?;
-        }
-        state.change(Change {
-            set: Some((to.to_owned(), id)),
-            unset: Some(from.to_owned()),
-        })
+        state.inner.rename(from, to)?;
+        state.model.rename(ROOT, from, to)?;
+        state.finish()
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = powered(&self.disk, self.run)?;
-        let id = *state.names.get(name).ok_or(io::ErrorKind::NotFound)?;
-        state.set_aside(id)?;
-        state.change(Change {
-            set: None,
-            unset: Some(name.to_owned()),
-        })
+        state.inner.remove(name)?;
+        state.model.remove(ROOT, name)?;
+        state.finish()
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        powered(&self.disk, self.run)?.sync_dir()
+        let mut state = powered(&self.disk, self.run)?;
+        state.finish()?;
+        state.inner.sync_dir()?;
+        state.model.sync_dir(ROOT);
+        state.model.drop_nameless();
+        Ok(())
     }
 
     fn is_shared(&self) -> bool {
@@ -365,8 +238,8 @@ impl Disk for Mounted {
 struct OpenFile {
     disk: CrashDisk,
     run: u64,
-    id: FileId,
-    /// Used when the file has no name any more and is not tracked.
+    /// The model drops the file once no crash can restore its name.
+    id: Inode,
     file: Arc<dyn DiskFile>,
 }
 
@@ -374,13 +247,13 @@ impl OpenFile {
     /// Passes a change on, and counts it.
     fn change(
         &self,
-        tracked: impl FnOnce(&mut Tracked) -> io::Result<()>,
-        untracked: impl FnOnce(&dyn DiskFile) -> io::Result<()>,
+        below: impl FnOnce() -> io::Result<()>,
+        model: impl FnOnce(&mut Contents),
     ) -> io::Result<()> {
         let mut state = powered(&self.disk, self.run)?;
-        match state.files.get_mut(&self.id) {
-            Some(file) => tracked(file)?,
-            None => untracked(&*self.file)?,
+        below()?;
+        if let Some(file) = state.model.files.get_mut(&self.id) {
+            model(file);
         }
         state.finish()
     }
@@ -399,15 +272,16 @@ impl DiskFile for OpenFile {
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.change(
-            |file| file.write(offset, &[io::IoSlice::new(data)]),
-            |file| file.write_at(offset, data),
+            || self.file.write_at(offset, data),
+            |file| file.write(offset as usize, data),
         )
     }
 
     fn write_vectored_at(&self, offset: u64, parts: &[io::IoSlice<'_>]) -> io::Result<()> {
+        let data = Vec::from_iter(parts.iter().map(|part| &**part)).concat();
         self.change(
-            |file| file.write(offset, parts),
-            |file| file.write_vectored_at(offset, parts),
+            || self.file.write_vectored_at(offset, parts),
+            |file| file.write(offset as usize, &data),
         )
     }
 
@@ -415,13 +289,14 @@ impl DiskFile for OpenFile {
         let mut state = powered(&self.disk, self.run)?;
         // If power fails inside a sync, any part of it may be undone.
         state.finish()?;
-        match state.files.get_mut(&self.id) {
-            Some(file) => file.sync(),
-            None => self.file.sync(),
+        self.file.sync()?;
+        if let Some(file) = state.model.files.get_mut(&self.id) {
+            file.sync();
         }
+        Ok(())
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.change(|file| file.set_len(len), |file| file.set_len(len))
+        self.change(|| self.file.set_len(len), |file| file.set_len(len as usize))
     }
 }

@@ -16,6 +16,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
+/// In a debug build, `Vec::resize` adds one byte at a time, and the log preallocates many megabytes.
+fn resize(bytes: &mut Vec<u8>, len: usize) {
+    bytes.truncate(len);
+    bytes.extend_from_slice(&vec![0; len - bytes.len()]);
+}
+
 /// A directory in memory. Clones are the same directory.
 #[derive(Clone, Debug, Default)]
 pub struct MemDisk(Arc<Mutex<BTreeMap<String, Bytes>>>);
@@ -88,7 +94,7 @@ impl DiskFile for MemFile {
         let end = at.checked_add(len).ok_or(io::ErrorKind::FileTooLarge)?;
         let mut bytes = lock(&self.0);
         if bytes.len() < end {
-            bytes.resize(end, 0);
+            resize(&mut bytes, end);
         }
         for part in parts {
             bytes[at..at + part.len()].copy_from_slice(part);
@@ -103,7 +109,7 @@ impl DiskFile for MemFile {
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         let len = usize::try_from(len).map_err(io::Error::other)?;
-        lock(&self.0).resize(len, 0);
+        resize(&mut lock(&self.0), len);
         Ok(())
     }
 }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use quorate_base::{Disk, DiskFile};
 
-use crate::crash::SECTOR;
 use crate::{Effort, Failure, Medium, Outcome, Random, Report, ensure, must};
 
 /// A short run on a disk. It records in `Known` what the disk has promised, and stops at the first error.
@@ -173,6 +172,7 @@ fn judge_appends(disk: &dyn Disk, known: &Known) -> Outcome {
     Ok(())
 }
 
+const SECTOR: u64 = quorate_test_disk::SECTOR as u64;
 const SECTORS: u64 = 24;
 
 fn overwrite(disk: &dyn Disk, known: &mut Known) -> io::Result<()> {

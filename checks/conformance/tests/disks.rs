@@ -8,8 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use quorate::DirDisk;
 use quorate_base::Disk;
 use quorate_conformance::{CrashDisk, Effort, Medium, MemDisk, Stacked, disk, log, power};
-use quorate_sim::disk::{Blow, SimDisk};
-use quorate_sim::rng::Rng;
+use quorate_test_cluster::parts::disk::{Blow, SimDisk};
+use quorate_test_cluster::parts::rng::Rng;
 use quorate_testkit::TempDir;
 use quorate_testkit::disk::{Fault, MemDisk as TestDisk};
 

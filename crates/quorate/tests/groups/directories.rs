@@ -168,7 +168,9 @@ async fn an_old_copy_is_refused_although_only_other_groups_have_written_since() 
     hosts.create(1, &THREE).await;
     hosts.write(A, G1, 0).await;
     hosts.rest(&[1, 0, 0]).await;
-    let mut copies = THREE.map(|host| hosts.sites[&host].disk.durable_copy()).to_vec();
+    let mut copies = THREE
+        .map(|host| hosts.sites[&host].disk.after_crash(&mut || false))
+        .to_vec();
     let statuses = || THREE.map(|host| hosts.on(host).host_status());
     let copied = statuses().map(|status| status.last_log.index).into_iter().max();
 

@@ -1,6 +1,5 @@
 //! Hosts that can be stopped, crashed and silenced, and requests that are repeated through elections.
 
-mod disk;
 mod faults;
 mod network;
 mod shard;
@@ -11,10 +10,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use disk::SparseDisk;
 pub use faults::{DiskFault, Fault, Faults};
 use network::Network;
 pub use quorate::*;
+use quorate_testkit::disk::MemDisk;
 pub use shard::{HASHED, Machine, Replica, Shard, insert, insert_padded};
 use tokio::runtime::Runtime;
 
@@ -36,7 +35,7 @@ pub const ELECTION: Duration = Duration::from_millis(240);
 
 /// One host, running or not.
 pub struct Site {
-    pub disk: SparseDisk,
+    pub disk: MemDisk,
     pub faults: Arc<Faults>,
     process: Option<Process>,
 }
@@ -111,7 +110,7 @@ impl Hosts {
 
     pub async fn launch(&mut self, host: NodeId, builder: Builder) {
         let site = self.sites.entry(host).or_insert_with(|| Site {
-            disk: SparseDisk::default(),
+            disk: MemDisk::default(),
             faults: Arc::default(),
             process: None,
         });
@@ -160,7 +159,7 @@ impl Hosts {
         let site = self.sites.get_mut(&host).unwrap();
         let result = within(&mut site.process.as_mut().unwrap().running).await;
         site.process.take().unwrap().runtime.shutdown_background();
-        site.disk = site.disk.durable_copy();
+        site.disk = site.disk.after_crash(&mut || false);
         result
     }
 
@@ -170,7 +169,7 @@ impl Hosts {
         let process = site.process.take().unwrap();
         process.runtime.shutdown_background();
         until(|| process.groups.host_status().stopping).await;
-        site.disk = site.disk.durable_copy();
+        site.disk = site.disk.after_crash(&mut || false);
     }
 
     /// Creates the groups 1 to `count`, and waits for their replicas.

@@ -1,6 +1,4 @@
-//! A file system in memory that behaves like a disk with a cache behind its power switch: what was not synced
-//! may be gone after a cut, sector by sector and name by name ([`file`], [`disk`]). Here is what the kernel
-//! asks of it.
+//! The crashing disk of `quorate-test-disk` as a FUSE file system, for real processes.
 //!
 //! Reads and writes bypass the page cache, so all that the kernel knows is here. A sync takes a few
 //! milliseconds, as on a real disk, so that power fails while something is under way.
@@ -9,9 +7,6 @@
 //! request fails, and so do syncs under way. `on` brings it back, and says how many sectors that were not
 //! synced survived and how many there were, and the same of names; `on 0` lets none survive. Whoever had
 //! files open must be dead by then. The end of the input unmounts.
-
-mod disk;
-mod file;
 
 use std::ffi::OsStr;
 use std::io::BufRead;
@@ -23,22 +18,30 @@ use fuser::{
     LockOwner, MountOption, OpenFlags, RenameFlags, ReplyAttr, ReplyCreate, ReplyData, ReplyDirectory,
     ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
+use quorate_test_disk::rng::Rng;
+use quorate_test_disk::{Crash, Drive, Inode, Keep, Names, Order, SECTOR};
 
 use crate::Result;
 use crate::options::Options;
-use disk::{Directory, Disk, Mood, Node};
-use file::{File, SECTOR};
 
 /// Nothing that the kernel is told stays true.
 const TTL: Duration = Duration::ZERO;
 const FIRST: Generation = Generation(0);
 /// Sectors that `statfs` says are free.
 const PLENTY: u64 = 1 << 24;
+/// The longest that a sync takes.
+const SYNC_MICROS: u64 = 6000;
 
 /// Mounts one and serves it until the end of the input.
 pub fn run(arguments: &[String]) -> Result {
     let options = Options::parse(arguments)?;
-    let mounted = Mounted(Arc::new(Mutex::new(Disk::new(options.seed))));
+    let mut drive = Drive::default();
+    assert_eq!(INodeNo(drive.add_dir(Names::new())), INodeNo::ROOT);
+    let mounted = Mounted(Arc::new(Mutex::new(Disk {
+        drive,
+        rng: Rng::new(options.seed),
+        powered: true,
+    })));
     let mut config = Config::default();
     config.mount_options = vec![MountOption::FSName("forgetful".into())];
     // A slow sync of one file keeps nobody from the others.
@@ -47,22 +50,31 @@ pub fn run(arguments: &[String]) -> Result {
     println!("mounted");
     for line in std::io::stdin().lock().lines() {
         let line = line?;
-        let mood = match line.split_once(' ') {
-            None if line == "off" => {
-                mounted.disk().power_off();
+        let disk = &mut *mounted.disk();
+        let mut crash = match line.as_str() {
+            "off" => {
+                disk.powered = false;
                 println!("off");
                 continue;
             }
-            None if line == "on" => None,
-            Some(("on", mood)) => Some(Mood(mood.parse()?)),
+            "on" => Crash::draw(5, &mut disk.rng),
+            "on 0" => Crash::Random(Keep::Nothing, &mut disk.rng),
             _ => return Err(format!("what is {line:?}").into()),
         };
-        let left = mounted.disk().power_on(mood);
-        let (sectors, names) = (left.sectors, left.names);
-        println!("{} {} {} {}", sectors.0, sectors.1, names.0, names.1);
+        let names = disk.drive.crash_dirs(Order::Any, &mut crash);
+        let sectors = disk.drive.crash_files(&mut crash);
+        disk.powered = true;
+        let counts = [sectors, names].map(|it| format!("{} {}", it.kept, it.kept + it.lost));
+        println!("{}", counts.join(" "));
     }
     session.umount_and_join()?;
     Ok(())
+}
+
+struct Disk {
+    drive: Drive,
+    rng: Rng,
+    powered: bool,
 }
 
 /// The disk as the kernel sees it.
@@ -70,10 +82,10 @@ pub fn run(arguments: &[String]) -> Result {
 struct Mounted(Arc<Mutex<Disk>>);
 
 /// What the kernel is told of a file or directory.
-fn attributes(number: u64, node: &Node) -> FileAttr {
-    let (kind, size, perm) = match node {
-        Node::File(file) => (FileType::RegularFile, file.len(), 0o600),
-        Node::Directory(_) => (FileType::Directory, 0, 0o700),
+fn attributes(drive: &Drive, number: Inode) -> FileAttr {
+    let (kind, size, perm) = match drive.files.get(&number) {
+        Some(file) => (FileType::RegularFile, file.len() as u64, 0o600),
+        None => (FileType::Directory, 0, 0o700),
     };
     FileAttr {
         ino: INodeNo(number),
@@ -99,14 +111,20 @@ impl Mounted {
         self.0.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
     }
 
-    fn sync(&self, number: INodeNo, reply: ReplyEmpty) {
-        let pause = self.disk().sync_time();
-        std::thread::sleep(pause);
-        done(reply, self.disk().sync(number.0));
+    /// Carries out a request, unless the power is off.
+    fn with<T>(&self, request: impl FnOnce(&mut Drive) -> T) -> Option<T> {
+        let mut disk = self.disk();
+        disk.powered.then(|| request(&mut disk.drive))
     }
 
-    fn attributes(&self, number: u64) -> Option<FileAttr> {
-        self.disk().node(number).map(|node| attributes(number, node))
+    fn sync(&self, reply: ReplyEmpty, sync: impl FnOnce(&mut Drive)) {
+        let pause = self.disk().rng.within(0..SYNC_MICROS);
+        std::thread::sleep(Duration::from_micros(pause));
+        done(reply, self.with(sync));
+    }
+
+    fn attributes(&self, number: Inode) -> Option<FileAttr> {
+        self.with(|drive| attributes(drive, number))
     }
 }
 
@@ -120,13 +138,11 @@ fn done(reply: ReplyEmpty, outcome: Option<()>) {
 
 impl Filesystem for Mounted {
     fn lookup(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
-        let found = match self.disk().find(parent.0, name) {
-            Some(found) => found,
-            None => return reply.error(Errno::EIO),
-        };
-        match found.and_then(|number| self.attributes(number)) {
-            Some(attributes) => reply.entry(&TTL, &attributes, FIRST),
-            None => reply.error(Errno::ENOENT),
+        let name = name.to_string_lossy();
+        match self.with(|drive| drive.child(parent.0, &name).map(|it| attributes(drive, it))) {
+            Some(Ok(attributes)) => reply.entry(&TTL, &attributes, FIRST),
+            Some(Err(_)) => reply.error(Errno::ENOENT),
+            None => reply.error(Errno::EIO),
         }
     }
 
@@ -155,10 +171,8 @@ impl Filesystem for Mounted {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        if let Some(size) = size
-            && let Some(file) = self.disk().file(number.0)
-        {
-            file.set_len(size);
+        if let Some(size) = size {
+            self.with(|drive| drive.file(number.0).set_len(size as usize));
         }
         match self.attributes(number.0) {
             Some(attributes) => reply.attr(&TTL, &attributes),
@@ -167,9 +181,11 @@ impl Filesystem for Mounted {
     }
 
     fn mkdir(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
-        let added = self
-            .disk()
-            .add(parent.0, name, Node::Directory(Directory::default()));
+        let added = self.with(|drive| {
+            let dir = drive.add_dir(Names::new());
+            drive.change(vec![(parent.0, name.to_string_lossy().into(), Some(dir))]);
+            dir
+        });
         match added.and_then(|number| self.attributes(number)) {
             Some(attributes) => reply.entry(&TTL, &attributes, FIRST),
             None => reply.error(Errno::EIO),
@@ -177,7 +193,7 @@ impl Filesystem for Mounted {
     }
 
     fn create(&self, _: &Request, parent: INodeNo, name: &OsStr, _: u32, _: u32, _: i32, reply: ReplyCreate) {
-        let added = self.disk().add(parent.0, name, Node::File(File::default()));
+        let added = self.with(|drive| drive.create(parent.0, &name.to_string_lossy()));
         match added.and_then(|number| self.attributes(number)) {
             Some(attributes) => reply.created(
                 &TTL,
@@ -195,7 +211,8 @@ impl Filesystem for Mounted {
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        done(reply, self.disk().remove(parent.0, name));
+        let removed = self.with(|drive| drive.remove(parent.0, &name.to_string_lossy()).ok());
+        done(reply, removed.flatten());
     }
 
     fn rename(
@@ -211,7 +228,9 @@ impl Filesystem for Mounted {
         if parent != to || !flags.is_empty() {
             return reply.error(Errno::EXDEV);
         }
-        done(reply, self.disk().rename(parent.0, name, new));
+        let (name, new) = (name.to_string_lossy(), new.to_string_lossy());
+        let renamed = self.with(|drive| drive.rename(parent.0, &name, &new).ok());
+        done(reply, renamed.flatten());
     }
 
     fn read(
@@ -225,8 +244,8 @@ impl Filesystem for Mounted {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.disk().file(number.0) {
-            Some(file) => reply.data(&file.read(offset, size as usize)),
+        match self.with(|drive| drive.file(number.0).get(offset as usize, size as usize)) {
+            Some(data) => reply.data(&data),
             None => reply.error(Errno::EIO),
         }
     }
@@ -243,34 +262,28 @@ impl Filesystem for Mounted {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        match (self.disk().file(number.0), u32::try_from(data.len())) {
-            (Some(file), Ok(length)) => {
-                file.write(offset, data);
-                reply.written(length);
-            }
-            _ => reply.error(Errno::EIO),
+        match self.with(|drive| drive.file(number.0).write_sparse(offset as usize, data)) {
+            Some(()) => reply.written(data.len() as u32),
+            None => reply.error(Errno::EIO),
         }
     }
 
     fn fsync(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.sync(number, reply);
+        self.sync(reply, |drive| drive.file(number.0).sync());
     }
 
     fn fsyncdir(&self, _: &Request, number: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.sync(number, reply);
+        self.sync(reply, |drive| drive.sync_dir(number.0));
     }
 
     fn readdir(&self, _: &Request, number: INodeNo, _: FileHandle, offset: u64, mut reply: ReplyDirectory) {
         let disk = self.disk();
-        let Some(Node::Directory(directory)) = disk.node(number.0) else {
+        let Some(names) = disk.drive.dir(number.0).filter(|_| disk.powered) else {
             return reply.error(Errno::EIO);
         };
         let skipped = usize::try_from(offset).unwrap_or(usize::MAX);
-        for (position, (name, number)) in directory.names().enumerate().skip(skipped) {
-            let kind = match disk.node(number) {
-                Some(Node::Directory(_)) => FileType::Directory,
-                _ => FileType::RegularFile,
-            };
+        for (position, (name, &number)) in names.iter().enumerate().skip(skipped) {
+            let kind = attributes(&disk.drive, number).kind;
             if reply.add(INodeNo(number), position as u64 + 1, kind, name) {
                 break;
             }
