@@ -109,9 +109,10 @@ impl Client {
             self.run.reaches(watch.first + revisions).await;
         }
         let mut received = VecDeque::new();
-        for revision in watch.first..watch.first + revisions {
-            if revision == 1 || revision > self.run.revision() && !self.run.reaches(revision).await {
-                continue;
+        for revision in watch.first.max(2)..watch.first + revisions {
+            // The writers have stopped, but writes in flight may still add this revision and later ones.
+            if revision > self.run.revision() && !self.run.reaches(revision).await {
+                break;
             }
             if self.random.one_in(10) {
                 let _ = watch
