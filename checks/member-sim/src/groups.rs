@@ -14,6 +14,7 @@ use tokio::time::sleep;
 pub use events::{Case, Event, Target};
 pub use operator::Remedy;
 
+use crate::Excuse;
 use crate::world::{Run, World, beside};
 use events::Past;
 use fleet::{AIMED, Fleet, GROUPS};
@@ -68,18 +69,29 @@ async fn scenario(fleet: &Fleet<'_>, case: Case, backups: &[Backup]) -> Result<V
         return Err("a group is not healthy after a rolling restart".into());
     }
     let [first, second] = case.events;
+    let strike = async |event, is_second: bool| match fleet.strike(event, &past).await {
+        Err(miss) if is_second || fleet.events_overlap.get() => {
+            let (other, _) = if is_second { first } else { second };
+            world.excuse(Excuse::Preempted, format!("after {other:?}, {miss}"));
+            Ok(())
+        }
+        result => result,
+    };
     if case.overlaps {
         let later = async {
             world.pause(1..12_000).await;
             world.pause_during_activity().await;
-            fleet.strike(second, &past).await;
+            fleet.events_overlap.set(true);
+            strike(second, true).await
         };
-        tokio::join!(biased; fleet.strike(first, &past), later);
+        let (one, other) = tokio::join!(biased; strike(first, false), later);
+        fleet.events_overlap.set(false);
+        one.and(other)?;
     } else {
-        fleet.strike(first, &past).await;
+        strike(first, false).await?;
         world.pause(1..8000).await;
         fleet.check().await?;
-        fleet.strike(second, &past).await;
+        strike(second, true).await?;
     }
     world.pause(500..4000).await;
     fleet.check().await?;

@@ -7,6 +7,7 @@ mod cluster;
 mod faults;
 mod machine;
 mod operator;
+mod reproducers;
 #[cfg(test)]
 mod scripts;
 mod serve;
@@ -18,6 +19,7 @@ use quorate_base::Shrink;
 
 pub use case::{Case, Fault, Target};
 pub use operator::Remedy;
+pub use reproducers::SCRIPTS;
 
 use crate::world::{Access, Run, World, beside};
 use cluster::{Cluster, HOME, machines};
@@ -72,9 +74,7 @@ fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
                     .await?;
             }
             if case.has_witness() {
-                // A known limit: a half that is cut off from a member takes that member's clone for it.
-                let disturbances = cluster.disturb(!case.has(Fault::Cloned));
-                beside(strike(&cluster, &faults, case), disturbances).await?;
+                beside(strike(&cluster, &faults, case), cluster.disturb()).await?;
                 cluster.calm();
             } else {
                 strike(&cluster, &faults, case).await?;
@@ -90,7 +90,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
     world.pause(1000..4000).await;
     let [(first, target), (second, second_target)] = case.faults;
     let struck = faults.choose(target, &Vec::new());
-    faults.inject(first, &struck).await;
+    faults.inject(first, &struck).await?;
     let ends_early = world.coin();
     if ends_early {
         world.pause(500..10_000).await;
@@ -109,7 +109,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
         cluster.check().await?;
     }
     let struck_again = faults.choose(second_target, &struck);
-    faults.inject(second, &struck_again).await;
+    faults.inject(second, &struck_again).await?;
     for _ in 0..3 {
         world.pause(200..4000).await;
         cluster.check().await?;
@@ -124,9 +124,8 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
     }
     // Other faults last until a member names them.
     for (fault, struck) in [(first, &struck), (second, &struck_again)] {
-        // Without a history ID, as before finalization, no member can name a twin.
-        let is_unnamed = fault == Fault::Unmounted || fault == Fault::Twin && case.has(Fault::Upgrade);
-        if is_unnamed || world.coin() {
+        // A volume that never returns is the fault `Wiped`.
+        if fault == Fault::Unmounted || world.coin() {
             faults.end(fault, struck).await;
         }
     }

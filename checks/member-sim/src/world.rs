@@ -9,6 +9,7 @@ mod process;
 mod scheduler;
 mod volume;
 
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
@@ -23,6 +24,7 @@ pub use network::{Network, Port, Site};
 pub use process::Process;
 pub use volume::{Countdown, Tree, Volume};
 
+use crate::Excuse;
 use process::Life;
 use scheduler::Scheduler;
 
@@ -43,6 +45,8 @@ pub struct Run<T> {
     pub hash: u64,
     /// What the processes and the scenario have logged.
     pub log: Vec<String>,
+    /// The rules that were not applied, each with its first proof.
+    pub excuses: BTreeMap<Excuse, String>,
 }
 
 impl<T> Run<T> {
@@ -59,11 +63,17 @@ impl<T> Run<T> {
 
     /// Converts the result.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Run<U> {
-        let Run { result, hash, log } = self;
+        let Run {
+            result,
+            hash,
+            log,
+            excuses,
+        } = self;
         Run {
             result: result.map(convert),
             hash,
             log,
+            excuses,
         }
     }
 }
@@ -71,6 +81,7 @@ impl<T> Run<T> {
 pub struct World {
     pub journal: Arc<Journal>,
     pub network: Arc<Network>,
+    excuses: Mutex<BTreeMap<Excuse, String>>,
     rng: Mutex<Rng>,
     scheduler: Arc<Scheduler>,
     lives: Mutex<Vec<Arc<Life>>>,
@@ -92,6 +103,7 @@ impl World {
             network: Arc::new(Network::new(rng.fork(), journal.clone())),
             scheduler: Arc::new(Scheduler::new(rng.fork())),
             rng: Mutex::new(rng),
+            excuses: Mutex::default(),
             lives: Mutex::default(),
             volumes: Mutex::default(),
             journal,
@@ -123,7 +135,18 @@ impl World {
         // A member restarts optional tasks after a panic, and reports others as the reason for its end.
         let panic = log.iter().find(|line| line.contains("panic"));
         let result = result.and_then(|value| panic.map_or(Ok(value), |line| Err(line.clone())));
-        Run { result, hash, log }
+        let excuses = lock(&world.excuses).clone();
+        Run {
+            result,
+            hash,
+            log,
+            excuses,
+        }
+    }
+
+    /// Records that a rule is not applied, and the facts that justify it.
+    pub fn excuse(&self, excuse: Excuse, proof: String) {
+        lock(&self.excuses).entry(excuse).or_insert(proof);
     }
 
     /// The random numbers of the scenario.

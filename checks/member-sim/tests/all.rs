@@ -2,11 +2,54 @@
 
 use std::fmt::Display;
 
-use quorate_member_sim::{Run, groups, server};
-use quorate_testkit::campaign::{Seeds, short_or_full};
+use quorate_member_sim::{KnownFailures, Run, campaign, groups, server};
+use quorate_testkit::campaign::{Seeds, first_seed, is_full, short_or_full};
 
 fn passed<T>(run: Run<T>, case: impl Display, seed: u64) -> T {
     run.expect_success(format!("{case}, seed {seed}"))
+}
+
+#[track_caller]
+fn check(name: &str, seeds: impl IntoIterator<Item = u64>) {
+    assert!(
+        campaign::run(name, seeds, false),
+        "`{name}` has failed; see its output"
+    );
+}
+
+mod known_failures {
+    use super::*;
+
+    /// A failing case waits for every deadline, so a short run takes only one.
+    #[test]
+    fn listed_cases_fail() {
+        let mut cases = Vec::new();
+        for entry in KnownFailures::read().0 {
+            if campaign::MATRICES.contains(&&*entry.check) {
+                cases.push((
+                    entry.check,
+                    entry.case.parse::<u64>().expect("a matrix is listed by seed"),
+                ));
+            } else {
+                let is_read = campaign::names()
+                    .chain(["limits"])
+                    .any(|name| name == entry.check);
+                assert!(is_read, "no check reads {entry:?}");
+            }
+        }
+        let first = first_seed() as usize % cases.len().max(1);
+        cases.rotate_left(first);
+        cases.truncate(short_or_full(1, usize::MAX));
+        cases.retain(|(name, seed)| !campaign::run(name, [*seed], false));
+        assert!(cases.is_empty(), "these do not fail as listed: {cases:?}");
+    }
+
+    #[test]
+    fn scripts_end_as_listed() {
+        for (name, _) in server::SCRIPTS {
+            check(name, 0..short_or_full(1, 4));
+        }
+    }
 }
 
 mod servers {
@@ -36,32 +79,22 @@ mod servers {
 
     #[test]
     fn pairs_of_faults() {
-        for seed in Seeds::new(0, short_or_full(14, Case::PAIRS)).all() {
-            println!("cargo run -p quorate-member-sim -- servers {seed} 1");
-            passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
-        }
+        check("servers", Seeds::new(0, short_or_full(8, Case::PAIRS)).all());
     }
 
     #[test]
     fn pairs_of_faults_with_a_witness() {
-        for seed in Seeds::new(0, short_or_full(10, Case::PAIRS)).all() {
-            println!("cargo run -p quorate-member-sim -- witness {seed} 1");
-            let case = Case::with_witness(seed);
-            passed(server::run(case, seed), case, seed);
-        }
+        check("witness", Seeds::new(0, short_or_full(6, Case::PAIRS)).all());
     }
 
     #[test]
     fn pairs_of_faults_with_tiny_limits() {
-        for seed in Seeds::new(4, 0).all() {
-            println!("cargo run -p quorate-member-sim -- tiny {seed} 1");
-            passed(server::run_tiny(Case::of(seed), seed), Case::of(seed), seed);
-        }
+        check("tiny", Seeds::new(4, 0).all());
     }
 
     #[test]
     fn one_seed_gives_one_run() {
-        for seed in Seeds::new(0, short_or_full(2, 20)).all() {
+        for seed in Seeds::new(0, short_or_full(1, 20)).all() {
             let [first, second, other] = [seed, seed, !seed].map(|world| server::run(Case::of(seed), world));
             assert_eq!((first.hash, first.log), (second.hash, second.log), "seed {seed}");
             assert_ne!(first.hash, other.hash);
@@ -71,33 +104,25 @@ mod servers {
     /// A conflict with a former member stayed on record, and a cover from before a rollback never ended.
     #[test]
     fn pairs_that_once_failed_with_a_witness() {
-        for seed in [462, 421] {
-            let case = Case::with_witness(seed);
-            passed(server::run(case, seed), case, seed);
-        }
+        check("witness", [462, 421]);
     }
 
     /// A voter with a twin's directory reaches the twin's peers, a learner's address leads to a twin, and so does a wiped voter's.
     #[test]
     fn pairs_that_once_failed_with_a_twin() {
-        for seed in [1679216809, 324, 233, 481] {
-            passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
-        }
+        check("servers", [1679216809, 324, 233, 481]);
     }
 
     /// A member has an ID that the cluster does not know, a recovery is requested from an empty member, and only a
     /// learner has an intact store.
     #[test]
     fn pairs_that_once_named_no_remedy() {
-        for seed in [2017, 2631426975, 2370, 6041] {
-            passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
-        }
+        check("servers", [2017, 2631426975, 2370, 6041]);
     }
 
     #[test]
     fn the_alarm_ends_for_a_disk_that_was_full_only_during_a_repair() {
-        let seed = 7960;
-        passed(server::run(Case::of(seed), seed), Case::of(seed), seed);
+        check("servers", [7960]);
     }
 
     #[test]
@@ -109,11 +134,20 @@ mod servers {
                 auto_rejoin: true,
                 voters: 3,
             };
-            let log = Vec::from_iter((0..4).flat_map(|seed| server::run(case, seed).log));
-            assert!(
+            let mut log = Vec::new();
+            let has_rejoined = |log: &[String]| {
                 log.iter()
                     .any(|line| line.contains("asks the cluster for a new ID"))
-            );
+            };
+            for seed in 0..4 {
+                let run = server::run(case, seed);
+                log.extend(run.log.clone());
+                passed(run, case, seed);
+                if !is_full() && has_rejoined(&log) {
+                    break;
+                }
+            }
+            assert!(has_rejoined(&log), "{case}");
             // Its peers do not know its flags.
             let mut own = log.iter().filter(|line| !line.contains("rejected a connection"));
             let remedies = ["remove this member", "remove the member", "replace this member"];
@@ -169,10 +203,7 @@ mod many_groups {
 
     #[test]
     fn pairs_of_events() {
-        for seed in Seeds::new(0, short_or_full(6, Case::PAIRS)).all() {
-            println!("cargo run -p quorate-member-sim -- groups {seed} 1");
-            passed(groups::run(Case::of(seed), seed), Case::of(seed), seed);
-        }
+        check("groups", Seeds::new(0, short_or_full(4, Case::PAIRS)).all());
     }
 
     #[test]

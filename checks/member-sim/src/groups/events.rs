@@ -132,19 +132,26 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    pub async fn strike(&self, (event, target): (Event, Target), past: &Past) {
+    /// The error says why the event has not taken place.
+    pub async fn strike(&self, (event, target): (Event, Target), past: &Past) -> Result<(), String> {
         let (world, mut hosts) = (self.world, self.choose(target));
         if matches!(event, Event::Wiped | Event::RolledBack) {
             hosts.truncate(MAX_LOST - self.hosts.iter().filter(|host| host.is_lost.get()).count());
         }
         let ids: Vec<NodeId> = hosts.iter().map(|host| host.id).collect();
         world.journal.log("fault", &format!("{event:?} {ids:?}"));
+        let mut result = Ok(());
         match event {
-            Event::Down => return hosts.iter().for_each(|host| host.kill()),
-            Event::FullDisk => return hosts.iter().for_each(|host| host.volume.fill(Some(0))),
-            Event::Isolated => return self.isolate(&hosts).await,
-            Event::Move | Event::Recovery | Event::Restore => return self.operate(event, past).await,
-            Event::Restart => hosts.iter().for_each(|host| host.kill()),
+            Event::Move | Event::Recovery | Event::Restore => {
+                return self
+                    .operate(event, past)
+                    .await
+                    .inspect_err(|_| self.has_failed_operation.set(true));
+            }
+            _ if hosts.is_empty() => return Err(format!("{event:?} finds no host")),
+            Event::Down | Event::Restart => hosts.iter().for_each(|host| host.kill()),
+            Event::FullDisk => hosts.iter().for_each(|host| host.volume.fill(Some(0))),
+            Event::Isolated => self.isolate(&hosts).await,
             Event::PowerFailure => self.cut_power(&hosts).await,
             Event::Wiped | Event::RolledBack => {
                 for host in &hosts {
@@ -157,6 +164,7 @@ impl<'a> Fleet<'a> {
                 self.deleted.borrow_mut().retain(|(host, _)| !ids.contains(host));
             }
             Event::CorruptState => {
+                result = Err(format!("{event:?} finds no file"));
                 for host in &hosts {
                     host.stop().await;
                     let files = host
@@ -164,14 +172,20 @@ impl<'a> Fleet<'a> {
                         .list(DATA)
                         .into_iter()
                         .filter(|name| name.starts_with("group-1."));
-                    files.for_each(|name| host.volume.corrupt(Path::new(DATA).join(name), 1));
+                    for name in files {
+                        host.volume.corrupt(Path::new(DATA).join(name), 1);
+                        result = Ok(());
+                    }
                 }
             }
         }
-        for host in hosts {
-            world.pause(1..1000).await;
-            host.start();
+        if !matches!(event, Event::Down | Event::FullDisk | Event::Isolated) {
+            for host in hosts {
+                world.pause(1..1000).await;
+                host.start();
+            }
         }
+        result
     }
 
     pub async fn isolate(&self, hosts: &[&Host<'a>]) {
@@ -194,7 +208,7 @@ impl<'a> Fleet<'a> {
         hosts.iter().for_each(|host| host.lose_power());
     }
 
-    async fn operate(&self, event: Event, past: &Past) {
+    async fn operate(&self, event: Event, past: &Past) -> Result<(), String> {
         let is_removed = event == Event::Restore && self.world.coin();
         if is_removed && let Some(through) = self.available().first() {
             through
@@ -211,7 +225,7 @@ impl<'a> Fleet<'a> {
             sleep(Duration::from_secs(5)).await;
         }
         let Some(through) = self.available().first().copied() else {
-            return self.has_failed_operation.set(true);
+            return Err(format!("{event:?} finds no host"));
         };
         let outcome = match event {
             Event::Move => self.relocate(through, AIMED).await,
@@ -219,9 +233,11 @@ impl<'a> Fleet<'a> {
             _ => self.restore(through, AIMED, &past.backup).await,
         };
         if !matches!(outcome, Some(Ok(()))) {
-            self.has_failed_operation.set(true);
-        } else if event == Event::Move {
+            return Err(format!("{event:?} returns {outcome:?}"));
+        }
+        if event == Event::Move {
             self.note_deletions(AIMED).await;
         }
+        Ok(())
     }
 }

@@ -28,6 +28,8 @@ pub struct Fleet<'a> {
     pub traffic: tokio::sync::Mutex<()>,
     /// Whether an operation among the events has not succeeded.
     pub has_failed_operation: Cell<bool>,
+    /// Whether two events are in progress together.
+    pub events_overlap: Cell<bool>,
     counter: Cell<u32>,
 }
 
@@ -40,6 +42,7 @@ impl<'a> Fleet<'a> {
             deleted: RefCell::default(),
             traffic: tokio::sync::Mutex::default(),
             has_failed_operation: Cell::new(false),
+            events_overlap: Cell::new(false),
             counter: Cell::new(0),
         }
     }

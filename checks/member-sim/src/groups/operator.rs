@@ -8,6 +8,7 @@ use tokio::time::sleep;
 
 use super::fleet::{Fleet, PATIENCE};
 use super::host::Host;
+use crate::Excuse;
 use crate::marker::Markers;
 
 /// How long the operator waits for one call.
@@ -121,8 +122,14 @@ impl<'a> Fleet<'a> {
             None => (None, None),
         };
         if may_have_happened(&result) {
-            // The result names the replicas that a second fault has taken meanwhile. Without one, nothing is known.
-            let has_survived = |id: &NodeId| lost.as_ref().is_some_and(|lost| !lost.contains(id));
+            // The result names the replicas that a second fault has taken meanwhile.
+            let is_unknown = lost.is_none() && self.events_overlap.get();
+            if is_unknown {
+                self.world
+                    .excuse(Excuse::InterruptedRecovery, format!("it has returned {result:?}"));
+            }
+            let has_survived =
+                |id: &NodeId| !is_unknown && lost.as_ref().is_none_or(|lost| !lost.contains(id));
             let kept = applied
                 .into_iter()
                 .filter(|(id, _)| has_survived(id))

@@ -1,20 +1,24 @@
 //! What must hold after any faults, whether or not the cluster survives them. The numbers are those of the
 //! rules in the manual's description of repairs.
 
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate::rejoin::REPLACED;
 use quorate_admin::repair::RepairKind;
-use quorate_replica::Caller;
-use quorate_testkit::linearizability::is_linearizable;
+use quorate_replica::{Caller, files};
+use quorate_testkit::linearizability::{Call, Op, is_linearizable};
 use tokio::time::sleep;
 
 use super::clients::{Read, Rows};
 use super::cluster::{Cluster, report};
 use super::faults::WRONG;
 use super::machine::Machine;
+use super::reproducers::DISPUTED_READ;
 use super::serve::DATA;
+use crate::Excuse;
 use crate::marker::{self, Markers};
 
 /// Files that only carry a copy from another member, and may be abandoned.
@@ -30,7 +34,30 @@ fn numbers(rows: &Rows) -> Markers {
     rows.keys().copied().collect()
 }
 
+/// `None` if the search is exhausted.
+fn search(calls: &[Call<Bytes>]) -> Option<bool> {
+    // An unanswered write that nobody has read need not have happened, and each would double the search.
+    let matters = |call: &&Call<Bytes>| match (&call.op, call.end) {
+        (Op::Write(value), None) => calls.iter().any(|it| it.op == Op::Read(Some(value.clone()))),
+        _ => true,
+    };
+    is_linearizable(
+        &Vec::from_iter(calls.iter().filter(matters).cloned()),
+        SEARCH_LIMIT,
+    )
+}
+
 impl Cluster<'_> {
+    /// Reports that the clients have not seen a single history, unless no member could have prevented that.
+    fn inconsistent(&self, violation: String) -> Result<(), String> {
+        let Some(proof) = &*self.unrefusable_clone.borrow() else {
+            return Err(violation);
+        };
+        self.world
+            .excuse(Excuse::UnrefusableClone, format!("{proof}; {violation}"));
+        Ok(())
+    }
+
     /// The checks that apply at any moment at which no fault is being injected.
     pub async fn check(&self) -> Result<(), String> {
         for machine in self.all_machines() {
@@ -44,14 +71,20 @@ impl Cluster<'_> {
     /// Whatever replaces a file must be complete first.
     fn check_removals(&self, machine: &Machine<'_>) -> Result<(), String> {
         for (file, markers) in machine.volume.take_erased() {
-            // A member drops the log before its store, without knowing that the store has diverged.
-            let lost = &(&markers & &self.ledger.acknowledged.borrow()) - &self.ledger.falsified.borrow();
-            if !lost.is_empty() && !IN_TRANSIT.contains(&&*file) {
-                return Err(format!(
-                    "{} has removed `{file}`, its last copy of the writes {lost:?}",
-                    machine.label
-                ));
+            let lost = &markers & &self.ledger.acknowledged.borrow();
+            if lost.is_empty() || IN_TRANSIT.contains(&&*file) {
+                continue;
             }
+            let removal = format!(
+                "{} has removed its last copy of the writes {lost:?}, in `{file}`",
+                machine.label
+            );
+            let trusts_its_store =
+                machine.was_falsified.get() && lost.is_subset(&self.ledger.falsified.borrow());
+            if !(trusts_its_store && files::is_segment(&file)) {
+                return Err(removal);
+            }
+            self.world.excuse(Excuse::LogTruncated, removal);
         }
         Ok(())
     }
@@ -59,10 +92,14 @@ impl Cluster<'_> {
     /// Reads from each member that responds, and then again. No answer may lack what an earlier one had.
     async fn check_answers(&self) -> Result<(), String> {
         let mut machines = [&self.members[..], &self.clones.borrow()].concat();
-        // A known limit: a majority that starts on its former data cannot know of a recovery while the source is down.
-        let former = self.former_cluster();
-        machines.retain(|machine| !former.iter().any(|other| Rc::ptr_eq(other, machine)));
-        machines.retain(|machine| !self.has_joined_twin(machine));
+        for machine in machines.extract_if(.., |machine| self.has_joined_twin(machine)) {
+            let proof = format!(
+                "{} has its twin's directory, and a route to that cluster",
+                machine.label
+            );
+            self.world.excuse(Excuse::JoinedTwin, proof);
+        }
+        let mut answers = BTreeMap::new();
         let mut earlier = (String::from("a client"), Markers::new());
         if self.is_lossless.get() {
             earlier.1 = self.ledger.acknowledged_at_home.borrow().clone();
@@ -74,12 +111,11 @@ impl Cluster<'_> {
                 };
                 let missing = &earlier.1 - &numbers(&rows);
                 if !missing.is_empty() {
-                    return Err(format!(
+                    self.inconsistent(format!(
                         "a read from {} lacks the writes {missing:?}, which {} had seen",
                         machine.label, earlier.0
-                    ));
+                    ))?;
                 }
-                // A member cannot know that its store has diverged until the stores are compared.
                 if let Some(row) = rows
                     .iter()
                     .find(|(number, value)| **value != marker::value(**number) && !is_wrong(value))
@@ -87,7 +123,42 @@ impl Cluster<'_> {
                     return Err(format!("{} serves the corrupt row {row:?}", machine.label));
                 }
                 earlier = (machine.label.clone(), numbers(&rows));
+                answers.insert(machine.label.clone(), rows);
                 machines.push(machine);
+            }
+        }
+        self.check_wrong_values(&answers)
+    }
+
+    /// A falsified value has valid checksums, so only a comparison with other stores can expose it.
+    fn check_wrong_values(&self, answers: &BTreeMap<String, Rows>) -> Result<(), String> {
+        let compared = self.compared.borrow();
+        for (label, rows) in answers {
+            let Some((number, value)) = rows.iter().find(|(_, value)| is_wrong(value)) else {
+                continue;
+            };
+            let what = format!("{label} serves a wrong value");
+            let Some(has_differed) = compared.get(label) else {
+                self.world.excuse(Excuse::NotYetCompared, what);
+                continue;
+            };
+            let agrees = |other: &String| Some(answers.get(other)?.get(number)? == value);
+            let votes = self
+                .voters()
+                .iter()
+                .filter(|it| agrees(&it.label) == Some(true))
+                .count();
+            let is_disputed = *has_differed || compared.keys().any(|other| agrees(other) == Some(false));
+            if !is_disputed || 2 * votes > self.voters().len() {
+                self.world
+                    .excuse(Excuse::NotOutvoted, format!("{what}, which {votes} voters have"));
+            } else if compared.values().all(|has_differed| *has_differed) {
+                self.world.excuse(
+                    Excuse::Listed(DISPUTED_READ),
+                    format!("{what} after an undecided comparison"),
+                );
+            } else {
+                return Err(format!("{what} after a comparison"));
             }
         }
         Ok(())
@@ -116,7 +187,11 @@ impl Cluster<'_> {
             let root = replica.cluster().authorize_root(&Caller::default()).await?;
             replica.cluster().compare_keys(&root).await
         });
-        compared.await;
+        if let Some(Ok(comparison)) = compared.await {
+            let verdict = |name: &String| (name.clone(), comparison.different.contains(name));
+            self.compared
+                .replace(comparison.compared.iter().map(verdict).collect());
+        }
         sleep(Duration::from_secs(1)).await;
     }
 
@@ -198,33 +273,76 @@ impl Cluster<'_> {
             );
         }
         let served: Markers = rows.values().filter_map(|value| marker::parse(value)).collect();
-        let mut lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
-        // A known limit: a member whose store lags or is corrupt replaces it without comparing it to the source. If the
-        // source has diverged and no third voter has the right value, that value is lost.
-        let has_no_third_copy = !self.is_lossless.get() || self.voters().len() == 2;
-        let mut at_home = at_home;
-        let has_copied = self.world.journal.mentions("restored the snapshot")
-            || self.world.journal.mentions("is rebuilding its corrupt state");
-        if has_no_third_copy && has_copied {
-            lost = &lost - &ledger.falsified.borrow();
-            at_home = &at_home - &ledger.falsified.borrow();
-        }
+        let lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
         if !lost.is_empty() {
             return Err(format!(
                 "the acknowledged writes {lost:?} survived the faults, but are neither served nor kept"
             ));
         }
-        if is_healthy && self.is_lossless.get() {
-            let missing = &at_home - &served;
-            if !missing.is_empty() {
-                return Err(format!(
+        if !self.is_lossless.get() {
+            return Ok(());
+        }
+        let missing = &at_home - &served;
+        if is_healthy && !missing.is_empty() {
+            let is_falsified = |number| rows.get(number).is_some_and(|value| is_wrong(value));
+            if self.voters().len() == 2 && missing.iter().all(is_falsified) {
+                self.world.excuse(
+                    Excuse::NotOutvoted,
+                    format!("one of two voters has copied {missing:?} from the other"),
+                );
+            } else {
+                self.inconsistent(format!(
                     "the writes {missing:?} are not served, although a majority has kept its data"
-                ));
-            }
-            if is_linearizable(&self.ledger.calls.borrow(), SEARCH_LIMIT) == Some(false) {
-                return Err("the calls on the register are not linearizable".into());
+                ))?;
             }
         }
-        Ok(())
+        match search(&ledger.calls.borrow()) {
+            Some(true) => Ok(()),
+            Some(false) => self.inconsistent("the calls on the register are not linearizable".into()),
+            None => Err("the search for a linearization is exhausted".into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::cluster::{HOME, VOTERS, machines};
+    use super::super::serve::Flags;
+    use super::*;
+    use crate::world::World;
+
+    #[test]
+    fn unanswered_writes_do_not_hide_a_stale_read() {
+        let call = |begin, end, op| Call { begin, end, op };
+        let mut calls =
+            Vec::from_iter((0..40).map(|at: u64| call(at, None, Op::Write(at.to_string().into()))));
+        calls.push(call(50, Some(51), Op::Read(Some("7".into()))));
+        assert_eq!(search(&calls), Some(true));
+        calls.push(call(52, Some(53), Op::Read(None)));
+        assert_eq!(search(&calls), Some(false));
+    }
+
+    #[test]
+    fn after_a_comparison_a_wrong_value_needs_a_majority() {
+        let run = World::run(0, async |world| {
+            let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
+            let names = || cluster.members.iter().map(|machine| machine.name());
+            let check = |values: [&'static str; VOTERS]| {
+                let rows = values.map(|value| Rows::from([(0, value.into())]));
+                cluster.check_wrong_values(&names().zip(rows).collect())
+            };
+            check([WRONG, "right", "right"])?;
+            cluster
+                .compared
+                .replace(names().map(|name| (name, false)).collect());
+            assert!(check([WRONG, "right", "right"]).is_err());
+            check([WRONG, WRONG, "right"])
+        });
+        assert!(
+            run.excuses
+                .keys()
+                .eq(&[Excuse::NotYetCompared, Excuse::NotOutvoted])
+        );
+        run.expect_success(0);
     }
 }

@@ -11,6 +11,7 @@ use quorate_testkit::linearizability::{Call, Op};
 
 use super::cluster::{Cluster, HOME, PATIENCE};
 use super::machine::Machine;
+use crate::Excuse;
 use crate::marker::{self, Markers};
 
 const REGISTER: &str = "register";
@@ -152,6 +153,10 @@ impl Cluster<'_> {
         // A member takes a moment to notice that its open files were deleted.
         let writes_to_deleted_files = self.members.iter().any(|member| member.has_just_lost_files());
         if writes_to_deleted_files && !self.markers().contains(&number) {
+            self.world.excuse(
+                Excuse::DeletedFiles,
+                format!("write {number} has followed a deletion within 2 s"),
+            );
             ledger.destroyed.borrow_mut().insert(number);
         }
         Ok(number)

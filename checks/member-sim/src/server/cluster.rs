@@ -39,6 +39,10 @@ pub struct Cluster<'a> {
     pub shelf: RefCell<Vec<Tree>>,
     /// The clusters whose recovery an operator has requested.
     pub recovered_from: RefCell<BTreeSet<u64>>,
+    /// The members in the last comparison, and whether each differed. A fault or a remedy makes it obsolete.
+    pub compared: RefCell<BTreeMap<String, bool>>,
+    /// The proof that some clone could not be refused, so that two histories may exist.
+    pub unrefusable_clone: RefCell<Option<String>>,
     pub ledger: Ledger,
     /// Whether the faults so far are within Raft's assumptions, so that no acknowledged write may be missing.
     pub is_lossless: Cell<bool>,
@@ -79,6 +83,8 @@ impl<'a> Cluster<'a> {
             has_met_twin: Cell::default(),
             shelf: RefCell::default(),
             recovered_from: RefCell::default(),
+            compared: RefCell::default(),
+            unrefusable_clone: RefCell::default(),
             ledger: Ledger::default(),
             is_lossless: Cell::new(true),
         }

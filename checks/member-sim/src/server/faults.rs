@@ -18,10 +18,13 @@ use super::clients::{all_keys, number_of, put};
 use super::cluster::{AWAY, Cluster, HOME, Machines, machines};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
-use crate::world::{Access, Condition, Countdown, Tree, Volume};
+use crate::Excuse;
+use crate::world::{Access, Countdown, Tree, Volume};
 
 /// The value that a diverged store has in place of a marker.
 pub const WRONG: &str = "wrong value";
+/// The error of [`falsify_store`] for a store with an alarm.
+const ALARM: io::ErrorKind = io::ErrorKind::ResourceBusy;
 
 pub struct Faults<'a, 'b> {
     cluster: &'b Cluster<'a>,
@@ -29,6 +32,8 @@ pub struct Faults<'a, 'b> {
     old_copies: Vec<Option<Tree>>,
     /// The voters that have lost data.
     forgetful: RefCell<BTreeSet<String>>,
+    /// The previous fault, and its targets.
+    earlier: RefCell<Option<(Fault, Machines<'a>)>>,
 }
 
 impl<'a, 'b> Faults<'a, 'b> {
@@ -42,6 +47,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             cluster,
             old_copies,
             forgetful: RefCell::default(),
+            earlier: RefCell::default(),
         }
     }
 
@@ -80,7 +86,40 @@ impl<'a, 'b> Faults<'a, 'b> {
         }
     }
 
-    pub async fn inject(&self, fault: Fault, targets: &Machines<'a>) {
+    /// Fails if the fault cannot be injected, unless the previous one explains that.
+    pub async fn inject(&self, fault: Fault, targets: &Machines<'a>) -> Result<(), String> {
+        self.cluster.compared.take();
+        self.carry_out(fault, targets).await?;
+        self.earlier.replace(Some((fault, targets.clone())));
+        Ok(())
+    }
+
+    fn missed(&self, fault: Fault, machine: &Machine<'a>, error: &io::Error) -> Result<(), String> {
+        use Fault::*;
+        let miss = format!("cannot inject {fault:?} into {}: {error}", machine.label);
+        let Some((earlier, targets)) = &*self.earlier.borrow() else {
+            return Err(miss);
+        };
+        let was_struck = targets.iter().any(|target| target.label == machine.label);
+        let is_explained = match (error.kind(), earlier) {
+            // Alarms and recoveries affect all members.
+            (ALARM, _) => matches!(earlier, FullDisk | Diverged),
+            (io::ErrorKind::NotFound, Recovery) => true,
+            (_, Recovery) => fault == Recovery,
+            // A member that was killed may never have written its store.
+            (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade) => was_struck && fault == Diverged,
+            _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
+        };
+        if !is_explained {
+            return Err(miss);
+        }
+        self.cluster
+            .world
+            .excuse(Excuse::Preempted, format!("after {earlier:?}, {miss}"));
+        Ok(())
+    }
+
+    async fn carry_out(&self, fault: Fault, targets: &Machines<'a>) -> Result<(), String> {
         use Fault::*;
         let (cluster, world) = (self.cluster, self.cluster.world);
         // Files can also be changed under a running process.
@@ -93,30 +132,20 @@ impl<'a, 'b> Faults<'a, 'b> {
                 if is_live { " while running" } else { "" }
             ),
         );
-        if fault.loses_data() {
-            let voters = targets
-                .iter()
-                .filter(|machine| self.number(machine) < cluster.voters().len());
-            self.forgetful
-                .borrow_mut()
-                .extend(voters.map(|machine| machine.name()));
-            cluster
-                .is_lossless
-                .set(cluster.is_lossless.get() && self.forgetful.borrow().len() < 2);
-        }
         match fault {
-            Cloned => return targets.iter().for_each(|machine| self.start_clone(machine)),
-            Twin => {
-                return targets
-                    .iter()
-                    .for_each(|machine| cluster.cross_routes(machine, true));
-            }
+            Cloned => targets.iter().for_each(|machine| self.start_clone(machine)),
+            Twin => targets
+                .iter()
+                .for_each(|machine| cluster.cross_routes(machine, true)),
             FullDisk => {
                 let free = world.rng().pick(&[0, 0, 64 << 10, 2 << 20, 20 << 20]);
-                return targets.iter().for_each(|machine| machine.volume.fill(Some(free)));
+                targets.iter().for_each(|machine| machine.volume.fill(Some(free)));
             }
             PowerFailure => self.cut_power(targets).await,
-            Recovery => return cluster.recover_by_request(targets).await,
+            Recovery => {
+                let recovered = cluster.recover_by_request(targets).await;
+                return recovered.or_else(|error| self.missed(fault, &targets[0], &error));
+            }
             _ if is_live => {}
             // Only a clean shutdown is certain to write the store.
             _ if fault == Diverged || world.coin() => {
@@ -126,19 +155,36 @@ impl<'a, 'b> Faults<'a, 'b> {
             }
             _ => targets.iter().for_each(|machine| machine.kill()),
         }
+        if matches!(fault, Cloned | Twin | FullDisk) {
+            return Ok(());
+        }
         let before = cluster.markers();
-        targets.iter().for_each(|machine| self.damage(fault, machine));
-        let destroyed = &before - &cluster.markers();
-        // A known limit: while a half runs on the witness, no other member knows of its writes, or notices their loss.
-        let had_only_copy = !destroyed.is_disjoint(&cluster.ledger.acknowledged.borrow());
-        if fault == RolledBack && had_only_copy && cluster.voters().len().is_multiple_of(2) {
+        for machine in targets {
+            if let Err(error) = self.damage(fault, machine) {
+                self.missed(fault, machine, &error)?;
+            } else if fault.loses_data() && self.number(machine) < cluster.voters().len() {
+                self.forgetful.borrow_mut().insert(machine.name());
+            }
+        }
+        if self.forgetful.borrow().len() > 1 {
             cluster.is_lossless.set(false);
+        }
+        let destroyed = &before - &cluster.markers();
+        let only_copies = &destroyed & &cluster.ledger.acknowledged.borrow();
+        let has_witness = cluster.voters().len().is_multiple_of(2);
+        if fault == RolledBack && has_witness && !only_copies.is_empty() && cluster.is_lossless.replace(false)
+        {
+            world.excuse(
+                Excuse::RolledBackHalf,
+                format!("only {labels:?} had the writes {only_copies:?}"),
+            );
         }
         cluster.ledger.destroyed.borrow_mut().extend(destroyed);
         if fault != Down && !is_live {
             world.pause(1..3000).await;
             cluster.start(targets).await;
         }
+        Ok(())
     }
 
     /// Ends a fault that the members cannot end.
@@ -163,7 +209,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             .expect("a member")
     }
 
-    fn damage(&self, fault: Fault, machine: &Machine<'a>) {
+    fn damage(&self, fault: Fault, machine: &Machine<'a>) -> io::Result<()> {
         let (cluster, world) = (self.cluster, self.cluster.world);
         let unmount = |data| {
             let is_falsified = machine.is_falsified.get();
@@ -188,6 +234,9 @@ impl<'a, 'b> Faults<'a, 'b> {
                 unmount(stranger.replace_data(None));
                 machine.is_foreign.set(true);
             }
+            Fault::CorruptStore if !machine.volume.list(DATA).contains(&"store".into()) => {
+                return Err(io::ErrorKind::NotFound.into());
+            }
             Fault::CorruptStore if is_rare => {
                 drop(machine.volume.replace(Path::new(DATA).join("store"), None))
             }
@@ -200,30 +249,34 @@ impl<'a, 'b> Faults<'a, 'b> {
                         files::is_segment(name)
                     }
                 };
-                for name in machine.volume.list(DATA).into_iter().filter(is_hit) {
+                let names = Vec::from_iter(machine.volume.list(DATA).into_iter().filter(is_hit));
+                if names.is_empty() {
+                    return Err(io::ErrorKind::NotFound.into());
+                }
+                for name in names {
                     machine.volume.corrupt(Path::new(DATA).join(name), bits);
                 }
             }
             Fault::Diverged => {
-                // A store that the first fault has removed or corrupted stays as it is.
-                match machine.offline(|| falsify_store(&machine.volume, is_rare.then_some(&machine.label))) {
-                    Ok(number) => {
-                        cluster.ledger.falsified.borrow_mut().insert(number);
-                        machine.is_falsified.set(true);
-                    }
-                    Err(error) => world
-                        .journal
-                        .log("fault", &format!("the store of {} stays: {error}", machine.label)),
-                }
+                // On a full disk, the old store would be gone and the new one incomplete.
+                let was_filled = machine.volume.is_filled();
+                machine.volume.fill(None);
+                let number =
+                    machine.offline(|| falsify_store(&machine.volume, is_rare.then_some(&machine.label)));
+                machine.volume.fill(was_filled.then_some(0));
+                cluster.ledger.falsified.borrow_mut().insert(number?);
+                machine.is_falsified.set(true);
+                machine.was_falsified.set(true);
             }
             Fault::Upgrade => machine.flags.borrow_mut().features = super::CURRENT_LEVEL,
             _ => {}
         }
+        Ok(())
     }
 
-    fn start_clone(&self, original: &Machine<'a>) {
-        let (cluster, world) = (self.cluster, self.cluster.world);
-        // A known limit: the only voter needs no peer, so nobody can refuse its clone.
+    /// Why no peer can tell a clone at this address from a restart of its original, if that is so.
+    fn why_unrefusable(&self, original: &Machine<'a>, address: &str) -> Option<&'static str> {
+        let (cluster, network) = (self.cluster, &self.cluster.world.network);
         let recovers_from_it = |machine: &Rc<Machine>| {
             let source = machine.flags.borrow().recover_from.clone();
             source.is_some_and(|(name, _)| name == original.name())
@@ -233,24 +286,37 @@ impl<'a, 'b> Faults<'a, 'b> {
             None => cluster.members.iter().any(recovers_from_it),
         };
         if is_only_voter {
-            return;
+            return Some("is the only voter");
         }
+        let reaches_both = |peer: &Rc<Machine>| {
+            let is_cut = network.separates(&peer.address, address)
+                || network.separates(&peer.address, &original.address);
+            peer.label != original.label && peer.is_running() && !is_cut
+        };
+        let can_use_witness =
+            original.flags.borrow().witness.is_some() && self.number(original) < cluster.voters().len();
+        (can_use_witness && original.is_running() && !cluster.voters().iter().any(reaches_both))
+            .then_some("and its clone have no voter that reaches both")
+    }
+
+    fn start_clone(&self, original: &Machine<'a>) {
+        let (cluster, world) = (self.cluster, self.cluster.world);
         let number = cluster.clones.borrow().len() + 1;
         let mut flags: Flags = original.flags.borrow().clone();
         let address = format!("127.0.1.{number}:2380");
         if world.coin() {
             flags.members.insert(flags.name.clone(), address.clone());
         }
-        // A known limit: the witness takes a clone for its original.
-        flags.witness = flags.witness.map(|_| Access(world.bucket()));
-        flags
-            .witness
-            .iter()
-            .for_each(|access| access.0.set(Condition::Silent));
+        if let Some(why) = self.why_unrefusable(original, &address) {
+            cluster
+                .unrefusable_clone
+                .replace(Some(format!("{} {why}", original.label)));
+        }
         let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
         clone.address = address;
         clone.replace_data(original.volume.copy(DATA));
         clone.is_falsified.set(original.is_falsified.get());
+        clone.was_falsified.set(original.is_falsified.get());
         clone.start();
         cluster.clones.borrow_mut().push(Rc::new(clone));
     }
@@ -301,6 +367,7 @@ impl<'a> Cluster<'a> {
                 machine.kill();
                 self.shelf.borrow_mut().extend(machine.replace_data(Some(data)));
                 machine.is_falsified.set(is_falsified);
+                self.compared.take();
                 mounted.push(machine.clone());
             }
         }
@@ -308,18 +375,18 @@ impl<'a> Cluster<'a> {
     }
 
     /// An operator recovers the cluster without need: from one member offline, or with `--recover-from` on all.
-    async fn recover_by_request(&self, targets: &Machines<'a>) {
+    async fn recover_by_request(&self, targets: &Machines<'a>) -> io::Result<()> {
         let source = &targets[0];
-        let Some(owner) = source.offline(|| quorate::owner(Path::new(DATA)).ok().flatten()) else {
-            return;
-        };
-        if targets.len() > 1 {
-            self.recover_from(&owner.name, owner.cluster).await;
-        } else if let Err(error) = self.recover_offline(source, false).await {
-            self.world
-                .journal
-                .log("fault", &format!("the recovery is refused: {error}"));
+        let owner = source.offline(|| quorate::owner(Path::new(DATA)).map_err(io::Error::other))?;
+        let owner = owner.ok_or(io::ErrorKind::NotFound)?;
+        if targets.len() == 1 {
+            return self
+                .recover_offline(source, false)
+                .await
+                .map_err(io::Error::other);
         }
+        self.recover_from(&owner.name, owner.cluster).await;
+        Ok(())
     }
 }
 
@@ -333,7 +400,7 @@ pub fn falsify_store(volume: &Volume, variant: Option<&String>) -> io::Result<u3
     let original = Kv::open(disk.clone(), Options::default())?;
     // Without its alarm, the new store would also accept the writes that the others reject.
     if !original.alarms().is_empty() {
-        return Err(io::Error::other("it has an alarm"));
+        return Err(io::Error::new(ALARM, "it has an alarm"));
     }
     let everything = quorate_kv::RangeRequest {
         range_end: "\0".into(),
@@ -343,7 +410,7 @@ pub fn falsify_store(volume: &Volume, variant: Option<&String>) -> io::Result<u3
     let rows = original.range(&everything).map_err(io::Error::other)?.kvs;
     drop(original);
     let Some(first) = rows.first().filter(|row| row.key.starts_with(&all_keys().key)) else {
-        return Err(io::Error::other("it has no keys"));
+        return Err(io::Error::new(io::ErrorKind::NotFound, "it has no keys"));
     };
     let number = number_of(&first.key);
     let wrong = put(number, format!("{WRONG} {variant:?}").into());

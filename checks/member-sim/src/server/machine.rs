@@ -26,6 +26,8 @@ pub struct Machine<'a> {
     pub unmounted: RefCell<Option<(Tree, bool)>>,
     /// A fault has put a wrong value into the store of its present directory.
     pub is_falsified: Cell<bool>,
+    /// The same, for any directory that it has had.
+    pub was_falsified: Cell<bool>,
     /// Its present directory is that of a member of the second cluster.
     pub is_foreign: Cell<bool>,
     current: RefCell<Option<Started>>,
@@ -52,6 +54,7 @@ impl<'a> Machine<'a> {
             volume: world.volume(),
             unmounted: RefCell::default(),
             is_falsified: Cell::default(),
+            was_falsified: Cell::default(),
             is_foreign: Cell::default(),
             current: RefCell::default(),
             forbidden: Cell::default(),

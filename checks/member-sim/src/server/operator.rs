@@ -234,10 +234,7 @@ impl<'a> Cluster<'a> {
         for machine in self.members.iter().filter(|machine| is_serving(machine)) {
             histories.extend(report(machine).await.and_then(|report| report.history_id));
         }
-        // It also shows a running member whose address refuses connections.
-        let is_misrouted =
-            self.has_met_twin.get() && self.strangers.borrow().iter().any(|twin| !twin.is_running());
-        if histories.len() > 1 || is_misrouted {
+        if histories.len() > 1 || self.members.iter().any(|machine| self.is_misrouted(machine)) {
             named.push((Remedy::CheckEnvironment, self.members[0].clone()));
         }
         // A member that cannot carry out `--recover-from` says to recover offline.
@@ -267,6 +264,7 @@ impl<'a> Cluster<'a> {
         self.world
             .journal
             .log("operator", &format!("{remedy:x?}, as named by {labels:?}"));
+        self.compared.take();
         if let Err(error) = self.carry_out(&remedy, &machines).await {
             self.world
                 .journal
@@ -275,8 +273,27 @@ impl<'a> Cluster<'a> {
         Some(remedy)
     }
 
-    /// The members that have resumed a cluster, while another member runs one that was recovered from it.
-    pub fn former_cluster(&self) -> Machines<'a> {
+    /// Whether a peer has no connection to a running member, and has last logged that its address refuses connections.
+    /// `doctor` then says to check the peer URLs.
+    fn is_misrouted(&self, machine: &Machine<'a>) -> bool {
+        let is_refused = |peer: &Rc<Machine>| {
+            let status = peer.replica()?.node().status();
+            let (id, _) = status
+                .membership
+                .members
+                .iter()
+                .find(|(_, it)| it.name == machine.name())?;
+            let last = peer
+                .warnings()
+                .into_iter()
+                .find(|it| it.contains(&machine.address))?;
+            Some(!status.peers.get(id)?.connected && last.contains("connection refused"))
+        };
+        machine.is_running() && self.members.iter().any(|peer| is_refused(peer) == Some(true))
+    }
+
+    /// The members that have resumed a cluster, while another member runs one that the operator has recovered from it.
+    fn former_cluster(&self) -> Machines<'a> {
         let cluster_of =
             |machine: &Rc<Machine>| machine.replica().map(|replica| replica.node().status().cluster);
         let recovered_from = self.recovered_from.borrow();
@@ -404,7 +421,6 @@ impl<'a> Cluster<'a> {
 
     /// `quorate recover --keep-members`, and the steps that it prints.
     pub async fn recover_offline(&self, source: &Machine<'a>, moves_others_away: bool) -> Result<(), String> {
-        self.is_lossless.set(false);
         for machine in &self.members {
             machine.stop().await;
         }
@@ -413,6 +429,7 @@ impl<'a> Cluster<'a> {
             recover::recover_with(Path::new(DATA), Recovery::of(remains.cluster).keep_members(true))
         });
         if let Ok(recovered) = &recovered {
+            self.is_lossless.set(false);
             self.recovered_from.borrow_mut().insert(recovered.before.cluster);
             let others = self
                 .members
@@ -421,11 +438,6 @@ impl<'a> Cluster<'a> {
             for machine in others {
                 self.prepare_rejoin(machine, moves_others_away);
                 machine.flags.borrow_mut().recover_from = Some((source.name(), recovered.before.cluster));
-            }
-            // Empty members have no former cluster to wait for, and would bootstrap another.
-            if moves_others_away {
-                source.start();
-                sleep(Duration::from_secs(3)).await;
             }
         }
         self.start(&self.members).await;
@@ -460,20 +472,12 @@ impl<'a> Cluster<'a> {
             .map_err(|error| error.to_string())
     }
 
-    /// Stops all members, and returns the best of those that `quorate recover` accepts. A comparison with a backup shows
-    /// which have the right values; among those, the newest log counts.
+    /// Stops all members, and returns the one with the newest log among those that `quorate recover` accepts.
     pub fn newest_intact(&self) -> Option<&Rc<Machine<'a>>> {
         self.members.iter().for_each(|machine| machine.kill());
         let intact = self.members.iter().filter_map(|machine| {
             let (remains, _) = machine.offline(|| recover::verify(Path::new(DATA))).ok()?;
-            Some((
-                (
-                    !machine.is_falsified.get(),
-                    remains.last_log.term,
-                    remains.last_log.index,
-                ),
-                machine,
-            ))
+            Some(((remains.last_log.term, remains.last_log.index), machine))
         });
         intact.max_by_key(|(last, _)| *last).map(|(_, machine)| machine)
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use quorate::recover::Recovery;
 use quorate::rejoin::REPLACED;
-use quorate_replica::Caller;
 use quorate_replica::recover::recover_with;
 use tokio::time::sleep;
 
@@ -13,26 +12,20 @@ use super::clients::Read;
 use super::cluster::{Cluster, HOME, VOTERS, machines};
 use super::faults::{Faults, WRONG, falsify_store};
 use super::machine::Machine;
+use super::reproducers::{make_leader, on_members};
 use super::serve::{DATA, Flags};
 use super::{Fault, SETTLING};
 use crate::world::World;
 
 /// Runs a script on a healthy cluster whose logs have dropped their first entries.
 fn on_cluster(seed: u64, script: impl AsyncFnOnce(&Cluster<'_>) -> Result<(), String>) {
-    let run = World::run(seed, async |world| {
-        let flags = Flags {
-            auto_rejoin: true,
-            has_short_log: true,
-            ..Flags::default()
-        };
-        let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &flags));
-        cluster.bootstrap(&cluster.members).await?;
+    let run = on_members(seed, VOTERS, async |cluster| {
         for machine in &cluster.members {
             machine.stop().await;
             machine.start();
             cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
         }
-        script(&cluster).await
+        script(cluster).await
     });
     run.expect_success(seed);
 }
@@ -49,14 +42,9 @@ fn a_member_that_copies_a_diverged_store_keeps_its_own() {
         let (diverged, copy) = (&cluster.members[0], &cluster.members[1]);
         Faults::new(cluster)
             .inject(Fault::Diverged, &vec![diverged.clone()])
-            .await;
+            .await?;
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
-        let target = diverged.replica().unwrap().common().id();
-        let leader = cluster.leader().unwrap();
-        let transfer = leader.call(SETTLING, |it| async move {
-            it.cluster().transfer_leadership(&Caller::default(), target).await
-        });
-        transfer.await.unwrap().unwrap();
+        make_leader(cluster, diverged).await?;
 
         restart_without_identity(copy);
         sleep(SETTLING).await;
@@ -162,5 +150,28 @@ fn members_find_a_cluster_that_was_recovered_from_a_later_member() {
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
         cluster.check_end(true).await
     });
+    run.expect_success(0);
+}
+
+#[test]
+fn a_failed_injection_needs_an_earlier_fault_on_that_member() {
+    let run = World::run(0, async |world| {
+        let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
+        let (faults, only) = (Faults::new(&cluster), |at: usize| {
+            vec![cluster.members[at].clone()]
+        });
+        for fault in [
+            Fault::Diverged,
+            Fault::CorruptStore,
+            Fault::CorruptLog,
+            Fault::Recovery,
+        ] {
+            assert!(faults.inject(fault, &only(0)).await.is_err(), "{fault:?}");
+        }
+        faults.inject(Fault::Wiped, &only(0)).await?;
+        assert!(faults.inject(Fault::Diverged, &only(1)).await.is_err());
+        faults.inject(Fault::Diverged, &only(0)).await
+    });
+    assert!(run.excuses.contains_key(&crate::Excuse::Preempted));
     run.expect_success(0);
 }

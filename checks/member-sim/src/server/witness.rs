@@ -50,7 +50,7 @@ impl<'a> Cluster<'a> {
     }
 
     /// Disturbs the store, the network, both or neither, for as long as it is polled.
-    pub async fn disturb<T>(&self, may_partition: bool) -> T {
+    pub async fn disturb<T>(&self) -> T {
         let world = self.world;
         let store = async {
             while !world.rng().chance(150_000) {
@@ -67,7 +67,7 @@ impl<'a> Cluster<'a> {
             std::future::pending().await
         };
         let network = async {
-            while may_partition && !world.rng().chance(300_000) {
+            while !world.rng().chance(300_000) {
                 world.pause(200..8000).await;
                 let mut voters = self.voters().to_vec();
                 world.rng().shuffle(&mut voters);

@@ -124,7 +124,7 @@ impl Network {
         }
     }
 
-    fn separates(&self, one: &str, other: &str) -> bool {
+    pub fn separates(&self, one: &str, other: &str) -> bool {
         let apart = lock(&self.apart);
         apart.contains(one) != apart.contains(other)
     }

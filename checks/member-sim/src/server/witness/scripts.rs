@@ -239,7 +239,7 @@ fn a_wiped_member_is_no_permanent_loss_while_the_store_is_down() {
     on_cluster(0, 2, async |cluster| {
         let [leading, other] = halves(cluster);
         cluster.bucket().set(Condition::Silent);
-        Faults::new(cluster).inject(Fault::Wiped, &other).await;
+        Faults::new(cluster).inject(Fault::Wiped, &other).await?;
         sleep(CHECK).await;
         let advises_wrongly = |warning: &String| warning.contains("never repaired automatically");
         assert!(cluster.leader().is_none() && !leading[0].warnings().iter().any(advises_wrongly));
@@ -393,7 +393,7 @@ fn either_member_is_repaired_from_the_other() {
     {
         for half in 0..2 {
             on_cluster(seed as u64, 2, async |cluster| {
-                Faults::new(cluster).inject(fault, &halves(cluster)[half]).await;
+                Faults::new(cluster).inject(fault, &halves(cluster)[half]).await?;
                 cluster.scrub().await;
                 Ok(())
             });

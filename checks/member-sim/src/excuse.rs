@@ -1,0 +1,44 @@
+//! The situations in which no implementation could meet a rule. A check that relies on one records its proof, and a
+//! campaign limits how many cases may do so.
+
+/// Why a rule was not applied. `docs/internals/verification.md` has the argument for each.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Excuse {
+    /// The other fault of the pair has left nothing to strike, or made the operation impossible.
+    Preempted,
+    /// A member serves a falsified value before its store was compared.
+    NotYetCompared,
+    /// A member serves a falsified value that the other stores cannot outvote.
+    NotOutvoted,
+    /// A member whose store was falsified drops the log segment with the right value.
+    LogTruncated,
+    /// A write went only to files that a fault had just deleted.
+    DeletedFiles,
+    /// A clone needs no peer that can reach its original.
+    UnrefusableClone,
+    /// A member has both the directory and the peers of its twin.
+    JoinedTwin,
+    /// A half that ran on the witness was rolled back, with the only copy of its writes.
+    RolledBackHalf,
+    /// Another event has interrupted the recovery of a group, so its survivors are unknown.
+    InterruptedRecovery,
+    /// Not an impossibility, but the known failure of this script, which is too frequent to list by seed. The case goes
+    /// on to its other checks, and fails unless the script is listed.
+    Listed(&'static str),
+}
+
+impl Excuse {
+    /// How many of this many consecutive cases may have this excuse.
+    pub fn cap(self, cases: u64) -> u64 {
+        /// Chance dominates in a short campaign.
+        const SLACK: u64 = 4;
+        let percent = match self {
+            Excuse::Preempted => 20,
+            Excuse::NotYetCompared | Excuse::Listed(_) => 13,
+            Excuse::NotOutvoted | Excuse::LogTruncated | Excuse::DeletedFiles => 10,
+            Excuse::UnrefusableClone | Excuse::InterruptedRecovery => 3,
+            Excuse::JoinedTwin | Excuse::RolledBackHalf => 1,
+        };
+        SLACK + cases * percent / 100
+    }
+}

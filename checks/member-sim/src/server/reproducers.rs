@@ -1,0 +1,202 @@
+//! Scripts that show a known failure under any seed, whereas a case of the matrix may stop showing it when the schedule
+//! changes. Each states the right behavior, and so is a regression test once its line has left the list.
+
+use std::path::Path;
+
+use quorate::recover::Recovery;
+use quorate_replica::recover::recover_with;
+use quorate_replica::{Caller, files};
+use tokio::time::sleep;
+
+use super::clients::Read;
+use super::cluster::{Cluster, HOME, VOTERS, machines};
+use super::faults::{Faults, WRONG, falsify_store};
+use super::machine::Machine;
+use super::serve::{DATA, Flags};
+use super::{Fault, SETTLING, heal};
+use crate::world::{Run, World};
+
+pub const DISPUTED_READ: &str = "disputed-read";
+
+type Script = fn(u64) -> Run<()>;
+
+/// The scripts, by the names of their campaigns.
+pub const SCRIPTS: [(&str, Script); 6] = [
+    (DISPUTED_READ, disputed_read),
+    ("unconfirmed-snapshot", unconfirmed_snapshot),
+    ("former-majority", former_majority),
+    ("empty-founders", empty_founders),
+    ("lost-source", lost_source),
+    ("quick-rollback", quick_rollback),
+];
+
+/// Runs a script on a healthy cluster of this many members, with short logs.
+pub fn on_members(
+    seed: u64,
+    count: usize,
+    script: impl AsyncFnOnce(&Cluster<'_>) -> Result<(), String>,
+) -> Run<()> {
+    World::run(seed, async |world| {
+        let flags = Flags {
+            auto_rejoin: true,
+            has_short_log: true,
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, count, &flags));
+        cluster.bootstrap(&cluster.members).await?;
+        script(&cluster).await
+    })
+}
+
+pub async fn make_leader(cluster: &Cluster<'_>, machine: &Machine<'_>) -> Result<(), String> {
+    let target = machine.replica().ok_or("it runs no node")?.common().id();
+    let leader = cluster.leader().ok_or("there is no leader")?;
+    let transfer = leader.call(SETTLING, |it| async move {
+        it.cluster().transfer_leadership(&Caller::default(), target).await
+    });
+    transfer
+        .await
+        .ok_or("no response")?
+        .map(drop)
+        .map_err(|error| error.to_string())
+}
+
+/// Kills all members, and recovers one. Returns the value of `--recover-from` that the command prints.
+fn recover(cluster: &Cluster<'_>, source: &Machine<'_>) -> Result<(String, u64), String> {
+    let former = source.replica().ok_or("it runs no node")?.node().status().cluster;
+    cluster.members.iter().for_each(|machine| machine.kill());
+    cluster.is_lossless.set(false);
+    let recovered = source.offline(|| recover_with(Path::new(DATA), Recovery::of(former).keep_members(true)));
+    recovered
+        .map(|_| (source.name(), former))
+        .map_err(|error| error.to_string())
+}
+
+/// A member serves no wrong value once a comparison has found that all stores differ.
+fn disputed_read(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS, async |cluster| {
+        for machine in &cluster.members[1..] {
+            machine.stop().await;
+            let falsified = machine.offline(|| falsify_store(&machine.volume, Some(&machine.label)));
+            falsified.map_err(|error| error.to_string())?;
+            machine.start();
+            cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        }
+        cluster.compare().await;
+        if !cluster.world.journal.mentions("raising the CORRUPT alarm") {
+            return Err("the script has caused no alarm".into());
+        }
+        let rows = cluster
+            .ledger
+            .read(&cluster.members[1], Read::Linearizable)
+            .await
+            .unwrap_or_default();
+        if rows.values().any(|value| value.starts_with(WRONG.as_bytes())) {
+            return Err("a wrong value is served during the alarm".into());
+        }
+        Ok(())
+    })
+}
+
+/// A lagging member keeps its right value when a diverged leader sends it a snapshot.
+fn unconfirmed_snapshot(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS, async |cluster| {
+        let (diverged, lagging) = (&cluster.members[0], &cluster.members[1]);
+        lagging.stop().await;
+        sleep(SETTLING / 4).await;
+        for _ in 0..30 {
+            cluster.write(diverged).await?;
+        }
+        Faults::new(cluster)
+            .inject(Fault::Diverged, &vec![diverged.clone()])
+            .await?;
+        sleep(SETTLING / 4).await;
+        make_leader(cluster, diverged).await?;
+        lagging.start();
+        sleep(SETTLING / 4).await;
+        if !cluster.world.journal.mentions("restored the snapshot") {
+            return Err("the script has caused no snapshot".into());
+        }
+        // The log before a snapshot is never read again.
+        let data = lagging.volume.copy(DATA).ok_or("it has no directory")?;
+        if !data
+            .markers(&|name| !files::is_segment(name))
+            .is_superset(&cluster.ledger.falsified.borrow())
+        {
+            return Err("the store with the right value is gone".into());
+        }
+        cluster.check().await
+    })
+}
+
+/// A majority that has resumed its cluster stops serving when it meets the recovered one.
+fn former_majority(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS, async |cluster| {
+        let (source, former) = (&cluster.members[0], &cluster.members[1..]);
+        recover(cluster, source)?;
+        cluster.start(former).await;
+        sleep(SETTLING / 2).await;
+        cluster.write(&former[0]).await?;
+        source.start();
+        sleep(SETTLING / 2).await;
+        cluster.write(source).await?;
+        cluster.check().await
+    })
+}
+
+/// Empty members with `--recover-from` wait for the source, even if it is not an initial member.
+fn empty_founders(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS + 1, async |cluster| {
+        let source = &cluster.members[VOTERS];
+        let request = recover(cluster, source)?;
+        for machine in cluster.voters() {
+            machine.replace_data(None);
+            machine.flags.borrow_mut().recover_from = Some(request.clone());
+            machine.start();
+        }
+        sleep(SETTLING / 2).await;
+        if cluster.leader().is_some() {
+            return Err("the empty members have bootstrapped another cluster".into());
+        }
+        source.start();
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await
+    })
+}
+
+/// Members that wait for the source of a recovery name a remedy if it has lost its data.
+fn lost_source(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS + 1, async |cluster| {
+        let source = &cluster.members[VOTERS];
+        let request = recover(cluster, source)?;
+        source.replace_data(None);
+        source.flags.borrow_mut().auto_rejoin = false;
+        for machine in cluster.voters() {
+            machine.flags.borrow_mut().recover_from = Some(request.clone());
+        }
+        cluster.start(&cluster.members).await;
+        heal(cluster).await.map(drop)
+    })
+}
+
+/// A follower that returns at once from an older copy catches up or rejoins.
+fn quick_rollback(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS, async |cluster| {
+        // The leader records acknowledgements once a second, and so notices some of these rollbacks.
+        for follower in cluster.members.iter().cycle().take(2 * VOTERS) {
+            if cluster
+                .leader()
+                .is_some_and(|leader| leader.label == follower.label)
+            {
+                continue;
+            }
+            let copy = follower.volume.copy(DATA);
+            cluster.write(follower).await?;
+            cluster.write(follower).await?;
+            follower.kill();
+            follower.replace_data(copy);
+            follower.start();
+            cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        }
+        Ok(())
+    })
+}
