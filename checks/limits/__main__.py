@@ -2,8 +2,8 @@
 
 One member gets each load in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
 request; all repeat this. Meanwhile `quorate bench` sends small puts and reads. The check fails if the member's peak resident memory
-exceeds the limit plus the load's documented allowance, or if a small request fails. Latencies are only reported. Use a release build on an
-idle Linux machine.
+exceeds the limit, or if a small request fails. A load in checks/known-failures.txt must fail as listed. Latencies are only reported. Use a
+release build on an idle Linux machine.
 """
 
 import argparse
@@ -19,6 +19,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from checks.harness import Cluster, free_port
+from checks.limits.known import judge, known_failures
 from checks.limits.loads import Load, all_loads, data
 from checks.limits.wire import Request
 
@@ -73,9 +74,9 @@ class Clients:
         finally:
             writer.transport.abort()
 
-    async def send_all(self, requests: Iterable[Request]) -> None:
+    async def send_all(self, requests: Iterable[Request], seconds: int = 60) -> None:
         for request in requests:
-            await asyncio.wait_for(self.call(request), 60)
+            await asyncio.wait_for(self.call(request), seconds)
 
     async def repeat(self, request: Request, behavior: int, is_upload: bool) -> None:
         while True:
@@ -85,6 +86,8 @@ class Clients:
             await asyncio.sleep(0.5)
 
     async def run(self, load: Load, seconds: int) -> None:
+        if load.is_single:
+            return await self.send_all(load.requests, 900)
         routes = len(load.requests)
         clients = [self.repeat(load.requests[n % routes], n // routes % 3, load.is_upload) for n in range(load.clients)]
         if load.trigger:
@@ -102,13 +105,12 @@ def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
     puts, reads = (json.loads(probe.communicate()[0]) for probe in probes)
     peak = member.take_peak_mib()
     faults = {
-        "over the limit": peak > arguments.limit_mib + load.allowance_mib,
+        "over the limit": peak > arguments.limit_mib,
         f"small requests failed: {puts['errors']} {reads['errors']}": puts["failed"] or reads["failed"],
         f"the largest response had {clients.largest} bytes": clients.largest < load.expected,
     }
-    found = "".join(f"  FAILED: {fault}" for fault, is_found in faults.items() if is_found)
-    print(f"{load.name:38}{peak:9}{puts['latency_ms']['p99']:12.1f}{reads['latency_ms']['p99']:13.1f}{found}", flush=True)
-    return not found
+    print(f"{load.name:38}{peak:9}{puts['latency_ms']['p99']:12.1f}{reads['latency_ms']['p99']:13.1f}", flush=True)
+    return judge(load.name, [fault for fault, is_found in faults.items() if is_found])
 
 
 def main() -> None:
@@ -119,11 +121,22 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", default=[""], help="parts of the names of the loads to run")
     arguments = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
-    loads = [load for load in all_loads() if any(part in load.name for part in arguments.only)]
-    with Member(arguments.quorate, arguments.limit_mib) as member:
-        print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
-        results = [measure(member, load, arguments) for load in [Load("none", [], 0, 0, setup=list(data())), *loads]]
-    print(f"{sum(results)} passed, {results.count(False)} failed")
+    loads = list(all_loads())
+    if unknown := known_failures().keys() - {load.name for load in loads}:
+        sys.exit(f"these known failures name no load: {sorted(unknown)}")
+    loads = [load for load in loads if any(part in load.name for part in arguments.only)]
+    if not loads:
+        parser.error("--only matches no load")
+    batches = [[load] for load in loads if load.is_single]
+    if shared := [load for load in loads if not load.is_single]:
+        batches.insert(0, [Load("none", [], 0, 0, setup=list(data())), *shared])
+    print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
+    results: list[bool] = []
+    for batch in batches:
+        with Member(arguments.quorate, arguments.limit_mib) as member:
+            results += [measure(member, load, arguments) for load in batch]
+    listed = sum(load.name in known_failures() for load in loads)
+    print(f"{len(results)} loads, {listed} listed as known failures, {results.count(False)} unexpected results")
     sys.exit(not all(results))
 
 

@@ -4,11 +4,11 @@ import random
 import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 
+from checks.harness import ROOT
 from checks.limits.wire import Grpc, Http, Request, ZooKeeper, b64, field, jute, znodes
 
-CRATES = Path(__file__).resolve().parents[2] / "crates"
+CRATES = ROOT / "crates"
 VALUE = random.Random(1).randbytes(1_000_000)
 LEASE = 7
 
@@ -25,8 +25,8 @@ class Load:
     setup: Sequence[Request] = ()
     # Sent twice a second meanwhile.
     trigger: Request | None = None
-    # What docs/operations/sizing.md tells operators to allow beyond the limit.
-    allowance_mib: int = 0
+    # Its requests are sent once, however long that takes, to a new member without data.
+    is_single: bool = False
 
 
 def gateway(call: str, **body: object) -> Http:
@@ -124,8 +124,7 @@ def downloads() -> Iterator[Load]:
     # The index is never reached, so each change wakes all queries, which read and wait again.
     blocking = Http("consul", "GET", f"/v1/kv/tree/0/?recurse&index={1 << 40}&wait=2s")
     change = Http("consul", "PUT", "/v1/kv/tree/0/x?flags=1")
-    # The limit does not cover connections. One with a blocking query takes 26 KiB.
-    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=change, allowance_mib=1500 * 26 // 1024)
+    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=change)
     yield Load("ZooKeeper: a large node", [ZooKeeper([(4, jute(b"/large") + b"\0")] * 3)])
     yield Load("ZooKeeper: children", [ZooKeeper([(8, jute(b"/list") + b"\0")])])
 
@@ -134,10 +133,11 @@ def all_loads() -> Iterator[Load]:
     yield from uploads()
     yield from downloads()
     yield Load("unfinished headers", [Http(port, "GET", "/") for port in ("client", "consul", "metrics")], 1, 900, is_upload=True)
-    # The limit does not cover the end of a session, which may take 2 KiB for each node. Sessions here end in quick
-    # succession, and the reserve within the limit must absorb any overlap.
     nodes = [b"/ephemeral/%08d" % n for n in range(28_000)]
-    yield Load("end of a large session", [znodes(nodes, ephemeral=True)], clients=1, allowance_mib=len(nodes) * 2 // 1024)
+    yield Load("end of a large session", [znodes(nodes, ephemeral=True)], clients=1)
+    workers = [b"/e/worker-%08d" % n for n in range(120_000)]
+    session = [znodes([b"/e"]), znodes(workers, b"x" * 20, ephemeral=True)]
+    yield Load("end of a session with 120,000 nodes", session, sum(map(len, workers)), is_single=True)
     deletes = [gateway("kv/deleterange", key=b"old/", range_end=end) for end in (b"old/00080000", b"old0")]
     yield Load("large deletes", deletes, 1, 2, setup=list(keys(b"old/%08d", 600_000, 10)))
     # This comes last, because it enables authentication.
