@@ -135,9 +135,10 @@ def all_loads() -> Iterator[Load]:
     yield Load("unfinished headers", [Http(port, "GET", "/") for port in ("client", "consul", "metrics")], 1, 900, is_upload=True)
     nodes = [b"/ephemeral/%08d" % n for n in range(28_000)]
     yield Load("end of a large session", [znodes(nodes, ephemeral=True)], clients=1)
-    workers = [b"/e/worker-%08d" % n for n in range(120_000)]
+    # Enough nodes that the verdict does not depend on the build: 120,000 come within 2 % of the default limit.
+    workers = [b"/e/worker-%08d" % n for n in range(180_000)]
     session = [znodes([b"/e"]), znodes(workers, b"x" * 20, ephemeral=True)]
-    yield Load("end of a session with 120,000 nodes", session, sum(map(len, workers)), is_single=True)
+    yield Load("end of a session with 180,000 nodes", session, sum(map(len, workers)), is_single=True)
     deletes = [gateway("kv/deleterange", key=b"old/", range_end=end) for end in (b"old/00080000", b"old0")]
     yield Load("large deletes", deletes, 1, 2, setup=list(keys(b"old/%08d", 600_000, 10)))
     # This comes last, because it enables authentication.
