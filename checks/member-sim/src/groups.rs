@@ -59,7 +59,7 @@ async fn scenario(fleet: &Fleet<'_>, case: Case, backups: &[Backup]) -> Result<V
         backup: backups[0].clone(),
         copies,
     };
-    // This writes checkpoints, and makes the copies recognizably old.
+    // This makes the copies recognizably old.
     for host in &fleet.hosts {
         host.stop().await;
         host.start();

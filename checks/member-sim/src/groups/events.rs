@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::NodeId;
 use tokio::time::sleep;
 
-use super::fleet::{AIMED, Fleet};
+use super::fleet::{AIMED, Fleet, PATIENCE};
 use super::host::{DATA, Host};
 use super::operator::Backup;
 use crate::world::{Countdown, Tree};
@@ -166,13 +166,22 @@ impl<'a> Fleet<'a> {
             Event::CorruptState => {
                 result = Err(format!("{event:?} finds no file"));
                 for host in &hosts {
+                    let files = || {
+                        host.volume
+                            .list(DATA)
+                            .into_iter()
+                            .filter(|name| name.starts_with("group-1."))
+                    };
+                    // A shutdown need not write a checkpoint.
+                    if files().count() == 0 && host.groups().is_some_and(|groups| groups.get(AIMED).is_some())
+                    {
+                        host.call(PATIENCE, |groups| async move {
+                            groups.get(AIMED)?.checkpoint().await.ok()
+                        })
+                        .await;
+                    }
                     host.stop().await;
-                    let files = host
-                        .volume
-                        .list(DATA)
-                        .into_iter()
-                        .filter(|name| name.starts_with("group-1."));
-                    for name in files {
+                    for name in files() {
                         host.volume.corrupt(Path::new(DATA).join(name), 1);
                         result = Ok(());
                     }
