@@ -175,3 +175,26 @@ fn a_failed_injection_needs_an_earlier_fault_on_that_member() {
     assert!(run.excuses.contains_key(&crate::Excuse::Preempted));
     run.expect_success(0);
 }
+
+#[test]
+fn the_clone_of_the_only_voter_is_excused_with_a_proof() {
+    let run = World::run(0, async |world| {
+        let flags = Flags {
+            voters: 1,
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, 1, &flags));
+        cluster.bootstrap(&cluster.members).await?;
+        Faults::new(&cluster)
+            .inject(Fault::Cloned, &cluster.members)
+            .await?;
+        sleep(SETTLING / 4).await;
+        cluster.write(&cluster.members[0]).await?;
+        cluster.check().await?;
+        cluster.unrefusable_clone.take();
+        assert!(cluster.check().await.is_err(), "the clone's read is stale");
+        Ok(())
+    });
+    assert!(run.excuses.contains_key(&crate::Excuse::UnrefusableClone));
+    run.expect_success(0);
+}
