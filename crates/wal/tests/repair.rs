@@ -477,3 +477,24 @@ fn a_salvage_finds_every_record_but_the_damaged_one() {
         assert_eq!(gaps, vec![records.len()], "the end of the log is lost");
     }
 }
+
+#[test]
+fn a_scrub_verifies_every_sector_of_a_frame_with_several_footers() {
+    let disk = MemDisk::default();
+    let (mut wal, _) = open(&disk, 256 * SECTOR as u32).unwrap();
+    let long = entry(1, Random(1).bytes(130 * SECTOR));
+    wal.append(&[vec![mark(0, b"start"), long]]).unwrap();
+    let (name, frame) = frames(&disk).pop().unwrap();
+    let is_clean = |wal: &mut Wal| {
+        wal.scrub(ScrubPosition::default())
+            .run(u64::MAX)
+            .finding
+            .is_none()
+    };
+    assert!(frame.len() > 130 * SECTOR && is_clean(&mut wal));
+    for at in frame.step_by(SECTOR) {
+        flip(&disk, &name, at);
+        assert!(!is_clean(&mut wal), "the damage at {at} was missed");
+        flip(&disk, &name, at);
+    }
+}

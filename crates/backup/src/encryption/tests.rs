@@ -93,6 +93,27 @@ fn the_public_key_does_not_suffice_to_write_an_object() {
 }
 
 #[test]
+fn a_stanza_vouches_only_for_its_own_file_key() {
+    use age::Recipient;
+
+    let keys = read(&classic()).unwrap();
+    let seal = |byte| {
+        let file_key = FileKey::new(Box::new([byte; 16]));
+        Sealer(&keys.0[0], "a").wrap_file_key(&file_key).unwrap().0
+    };
+    let opener = Opener {
+        keys: &keys.0,
+        name: Some("a"),
+        rejection: Cell::new(Rejection::Modified),
+    };
+    let mut stanzas = seal(1);
+    assert!(opener.file_key(&stanzas).is_ok());
+    // The public key suffices to make the first stanza.
+    stanzas[0] = seal(2).remove(0);
+    assert_eq!(opener.file_key(&stanzas).err(), Some(Rejection::Modified));
+}
+
+#[test]
 fn the_header_and_the_size_give_the_size_of_the_content() {
     let keys = read(&classic()).unwrap();
     for size in [

@@ -259,7 +259,7 @@ impl Cluster {
         self.step(id, Event::Restored(at));
     }
 
-    fn snapshot_op(&mut self, id: u64, op: SnapshotOp) {
+    pub fn snapshot_op(&mut self, id: u64, op: SnapshotOp) {
         let host = self.host(id);
         match op {
             SnapshotOp::Open { stream } if host.open_stalled => host.waiting_open.push(stream),

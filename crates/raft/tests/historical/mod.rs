@@ -5,7 +5,7 @@
 //!
 //! Not here, since they cannot happen at this layer: state files rewritten in place (the log's business),
 //! gaps inside a batch (an Append carries no indexes but the first), imported snapshots, answers stranded by
-//! a snapshot (the node's business). That each test notices its bug is checked by `checks/proof/kill-table`,
+//! a snapshot (the node's business). That each test notices its bug is checked by `checks/proof`,
 //! which puts the bugs in.
 
 mod membership;

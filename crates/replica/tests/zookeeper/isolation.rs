@@ -21,7 +21,7 @@ use crate::{get, put, watch};
 
 #[track_caller]
 fn assert_denied<T: Debug>(result: Result<T, Error>) {
-    assert_eq!(result.unwrap_err(), AuthError::PermissionDenied.into());
+    assert_eq!(result.err(), Some(AuthError::PermissionDenied.into()));
 }
 
 /// Enables authentication. Returns `root`, and a user who may read and write all keys.
@@ -298,12 +298,14 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
             .len(),
         1
     );
-    let check = CheckRequest {
-        preview_revision: before,
-        keys: vec![APP.into()],
-        ..CheckRequest::default()
-    };
-    assert_denied(replica.diagnostics().revert_check(&guest, check).await);
+    for keys in [vec![APP.into()], vec!["key".into(), APP.into()]] {
+        let check = CheckRequest {
+            preview_revision: before,
+            keys,
+            ..CheckRequest::default()
+        };
+        assert_denied(replica.diagnostics().revert_check(&guest, check).await);
+    }
     let session = quorate_admin::Id(session_lease().cast_unsigned());
     let check = CheckRequest {
         prefix: "key".into(),

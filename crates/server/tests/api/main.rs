@@ -33,5 +33,6 @@ mod threads;
 mod timelines;
 mod watch;
 mod websocket;
+mod witness;
 mod zookeeper;
 mod zookeeper_store;
