@@ -281,7 +281,7 @@ async fn an_outvoted_state_is_kept_through_restarts_and_later_repairs() {
     cluster.node(2).report_damage(corrupt());
     cluster.repaired(2, 2).await;
     // Only the counter at the end is compared: after an election, the member may have written another checkpoint.
-    let kept = fs::read(cluster.file(2, "checkpoint.outvoted-2")).unwrap();
+    let kept = fs::read(cluster.file(2, "checkpoint.outvoted-2")).expect("the outvoted state is kept");
     assert_eq!(kept.last_chunk::<8>(), outvoted.last_chunk());
     assert!(!cluster.file(2, "checkpoint.outvoted-3").exists());
     cluster.finish().await;
