@@ -196,3 +196,19 @@ fn an_unreadable_entry_that_was_not_applied_ends_the_node() {
     let effects = member.node().take_effects();
     assert!(effects.fatal.is_some() && effects.log.is_empty(), "{effects:?}");
 }
+
+#[test]
+fn retained_entries_stay_in_the_log_up_to_their_own_limit() {
+    for (max_bytes, fits) in [(1 << 20, true), (500, false)] {
+        let mut cluster = Cluster::new(1, |config| (config.keep_entries, config.keep_bytes) = (1, 100));
+        cluster.elect();
+        let retention = quorate_base::LogRetention::new(Index(3), max_bytes);
+        let node = cluster.host(1).node.as_mut().unwrap();
+        node.set_log_retention(Some(retention));
+        (0..20).for_each(|_| cluster.write(1, vec![0; 100]));
+        cluster.flush(1);
+        cluster.settle();
+        let base = cluster.node(1).raft().log().base().last.index;
+        assert_eq!(base <= Index(3), fits, "the log starts after {base}");
+    }
+}

@@ -45,7 +45,10 @@ pub fn jobs(kv: &mut Kv, urgent: bool) {
 /// Scrubs a store that has no damage, whatever its history.
 pub fn assert_intact(kv: &Kv) {
     let step = kv.scrubber().step(&ScrubPosition::default(), |_| false);
-    assert_eq!(step.unwrap().expect("the store is open").next, None);
+    assert_eq!(
+        step.expect("the store is sound").expect("the store is open").next,
+        None
+    );
 }
 
 /// A whole snapshot.
