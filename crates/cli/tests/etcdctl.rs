@@ -514,7 +514,8 @@ async fn a_mirror_has_the_keys_and_every_change() {
 
 #[tokio::test]
 async fn a_load_is_checked_and_leaves_nothing() {
-    let one = One::start("etcdctl_check").await;
+    // The server's request timeout follows the election timeout.
+    let one = One(single("etcdctl_check", &["--election-timeout=50000"]).await);
     let (code, out, said) = one.run("check perf --duration 1s");
     // Whether it passes depends on the machine.
     let verdict = if code == 0 { "\nPASS\n" } else { "\nFAIL\n" };
@@ -527,7 +528,7 @@ async fn a_load_is_checked_and_leaves_nothing() {
     let (code, _, said) = one.run("check perf --prefix /mine/");
     assert_eq!(code, 1);
     says(&said, &["quorate del --prefix /mine/"]);
-    let data = one.run("check datascale").1;
+    let data = one.ok("check datascale");
     assert!(data.starts_with("PASS: Approximate system memory used"), "{data}");
 }
 

@@ -180,7 +180,16 @@ async fn a_log_that_fails_ends_the_node_although_its_machine_hangs() {
     let (node, running) = start_with_short_timeout(Some(disk), &dir, open).await;
     reach(&node, add(1), 1).await;
     faults.sync.store(true, Ordering::SeqCst);
-    let lost = within(node.propose(add(10))).await;
+    let lost = within(async {
+        loop {
+            match node.propose(add(10)).await {
+                // On a busy machine, the short timeout can expire before the command reaches the log.
+                Err(ProposeError::NotDone(Reason::Timeout)) => {}
+                other => return other,
+            }
+        }
+    })
+    .await;
     assert!(matches!(lost, Err(ProposeError::Unknown(_))), "{lost:?}");
     let fatal = fate(running).await;
     assert!(matches!(fatal, Fatal::Log(_)), "{fatal}");

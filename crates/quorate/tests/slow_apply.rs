@@ -98,43 +98,55 @@ async fn commands_that_wait_for_slow_ones_are_answered_in_time_and_more_are_refu
     stop((handle, running)).await;
 }
 
+/// Waits until the leader has sent something to every peer, and has heard from each. Without requests, that is a
+/// round of heartbeats.
+async fn heartbeat_round(leader: &Handle<Sum>) {
+    let peers = leader.metrics().peers();
+    assert_eq!(peers.len(), 2);
+    for peer in peers.values() {
+        let (sent, received) = (peer.sent_bytes.get(), peer.received_bytes.get());
+        until(|| peer.sent_bytes.get() > sent && peer.received_bytes.get() > received).await;
+    }
+}
+
+/// This counts heartbeats, because a real election timeout also expires on a busy machine. The simulator's
+/// `stalled_machines` scenarios check the timeouts in virtual time.
 #[tokio::test]
 async fn a_leader_that_applies_slowly_keeps_leading() {
-    let cluster = Cluster::start_adjusted(3, |config| {
-        config.election = Duration::from_secs(2);
-        config.timeout = Duration::from_secs(60);
-    })
-    .await;
-    let leader = cluster.leader().await;
+    let cluster = Cluster::start_led(|config| (config.election, config.timeout) = (PATIENCE, PATIENCE)).await;
+    let leader = cluster.handle(cluster.leader().await);
     cluster.connected().await;
-    let term = cluster.handle(leader).status().term;
-    for answer in propose_slow(cluster.handle(leader), 600, SLOW / 2) {
+    let before = leader.status();
+    let answers = propose_slow(leader, 600, SLOW / 2);
+    let last = Index(before.last_log.index.get() + 600);
+    status_when(leader, |now| now.commit >= last).await;
+    let mut positions = BTreeSet::new();
+    while leader.status().applied < last {
+        heartbeat_round(leader).await;
+        positions.insert(leader.status().applied);
+    }
+    assert!(
+        positions.len() > 5,
+        "heartbeats wait for the commands: {positions:?}"
+    );
+    for answer in answers {
         within(answer).await.unwrap().unwrap();
     }
-    let now = cluster.handle(leader).status();
-    assert_eq!((now.leader, now.term), (Some(NodeId(leader)), term));
+    let now = leader.status();
+    assert_eq!((now.leader, now.term), (before.leader, before.term));
     cluster.stop_all().await;
 }
 
 #[tokio::test]
-async fn one_command_that_takes_ten_election_timeouts_causes_no_election() {
-    const ELECTION: Duration = Duration::from_secs(2);
-    let cluster = Cluster::start_adjusted(3, |config| {
-        config.election = ELECTION;
-        config.timeout = PATIENCE;
-    })
-    .await;
-    let leader = cluster.leader().await;
+async fn heartbeats_continue_while_the_machine_is_blocked() {
+    let cluster = Cluster::start_patient().await;
+    let leader = cluster.handle(cluster.leader().await);
     cluster.connected().await;
-    let handle = cluster.handle(leader);
-    let term = handle.status().term;
-    assert_eq!(within(handle.propose(add_slowly(1, 10 * ELECTION))).await, Ok(1));
-    assert_eq!(within(handle.propose(add(1))).await, Ok(2));
-    for id in 1..=3 {
-        let now = cluster.handle(id).status();
-        assert_eq!((now.leader, now.term), (Some(NodeId(leader)), term));
+    let blocked = block(leader).await;
+    for _ in 0..20 {
+        heartbeat_round(leader).await;
     }
-    assert!(handle.metrics().apply_stalls.get() > 0);
+    drop(blocked);
     cluster.stop_all().await;
 }
 

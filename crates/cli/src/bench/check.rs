@@ -20,7 +20,7 @@ const SLOWEST: Duration = Duration::from_millis(500);
 /// The standard deviation that passes.
 const DEVIATION: Duration = Duration::from_millis(100);
 
-/// How long one write may take before it counts as an error.
+/// How long one write may take before it counts as an error, unless `--command-timeout` is given.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// `quorate check …`
@@ -119,7 +119,7 @@ impl Keyspace {
             watchers: 0,
             connections: clients,
             threads: 1,
-            timeout: ANSWER_TIMEOUT,
+            timeout: args.client.command_timeout.unwrap_or(ANSWER_TIMEOUT),
             dial_timeout: args.client.servers.dial_timeout,
             seed: quorate_load::run_id(),
         };

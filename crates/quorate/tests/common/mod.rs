@@ -503,7 +503,7 @@ impl Cluster {
 pub fn within<F: IntoFuture>(future: F) -> impl Future<Output = F::Output> {
     let caller = std::panic::Location::caller();
     async move {
-        tokio::time::timeout(Duration::from_secs(120), future)
+        tokio::time::timeout(PATIENCE / 2, future)
             .await
             .unwrap_or_else(|_| panic!("timed out at {caller}"))
     }

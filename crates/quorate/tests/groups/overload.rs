@@ -42,7 +42,7 @@ async fn a_busy_group_moves() {
             breathe().await;
         }
     };
-    tokio::time::timeout(std::time::Duration::from_secs(240), relocate)
+    tokio::time::timeout(crate::common::PATIENCE, relocate)
         .await
         .unwrap();
     assert!(writers.try_join_next().is_none(), "the writers have not stopped");

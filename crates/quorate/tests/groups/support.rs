@@ -235,7 +235,7 @@ impl Drop for Site {
 pub fn within<F: Future>(future: F) -> impl Future<Output = F::Output> {
     let caller = Location::caller();
     async move {
-        let result = tokio::time::timeout(Duration::from_secs(60), future).await;
+        let result = tokio::time::timeout(crate::common::PATIENCE / 2, future).await;
         result.unwrap_or_else(|_| panic!("timed out at {caller}"))
     }
 }

@@ -80,6 +80,7 @@ async fn a_move_streams_the_state() {
     for host in [A, B] {
         let builder = cluster
             .founder(host, dir.path().join(address(host)))
+            .configure(|config| config.timeout = crate::common::PATIENCE)
             .log_retention(0, 0);
         hosts.push(start(builder.transport(cluster.network.transport(host))).await);
     }
