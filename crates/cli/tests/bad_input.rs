@@ -303,15 +303,7 @@ async fn ten_thousand_idle_connections_disturb_nobody() {
     let needed = IDLE as u64 * 17 / 16 + 500;
     let mut limit = rustix::process::getrlimit(rustix::process::Resource::Nofile);
     if limit.maximum.is_some_and(|maximum| maximum < needed) {
-        println!(
-            "skipped: this machine allows {:?} open files, {needed} are needed",
-            limit.maximum
-        );
-        assert!(
-            std::env::var_os("CI").is_none(),
-            "required in CI: raise the limit of open files (ulimit -Hn)"
-        );
-        return;
+        return common::skip(&format!("{needed} open files are needed: raise `ulimit -Hn`"));
     }
     limit.current = Some(limit.current.map_or(needed, |current| current.max(needed)));
     rustix::process::setrlimit(rustix::process::Resource::Nofile, limit).expect("the limit can be raised");

@@ -575,3 +575,11 @@ pub fn random() -> Random {
     println!("QUORATE_TEST_SEED={seed}");
     Random(seed)
 }
+
+/// Reports that the machine lacks something that a test needs. With `CI` set, that fails the test.
+pub fn skip(why: &str) {
+    assert!(std::env::var_os("CI").is_none(), "{why}");
+    // Unlike `eprintln!`, this is shown for a test that passes.
+    let line = format!("\nskipped: {why}\n");
+    std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes()).expect("standard error");
+}

@@ -17,11 +17,7 @@ impl SmallDisk {
             return Some(SmallDisk(at.to_owned()));
         }
         let why = String::from_utf8_lossy(&mounted.stderr);
-        println!(
-            "skipped: a small file system cannot be mounted here: {}",
-            why.trim()
-        );
-        assert!(std::env::var_os("CI").is_none(), "required in CI");
+        super::skip(&format!("a small file system cannot be mounted: {}", why.trim()));
         None
     }
 
@@ -37,7 +33,7 @@ impl SmallDisk {
         if made.is_ok_and(|made| made.status.success()) && mount(&args, at).status.success() {
             return Some(SmallDisk(at.to_owned()));
         }
-        println!("skipped: btrfs cannot be created or mounted here");
+        super::skip("btrfs cannot be created or mounted");
         None
     }
 

@@ -1,0 +1,208 @@
+"""The steps of CI. Within a lane, an earlier step starts first."""
+
+from runner import Lane, Step
+
+# The Debian package of each program or file that a step may need. Go and micromamba are not installed from here.
+DEBIAN_PACKAGES = {
+    "/usr/include/google/protobuf/descriptor.proto": "libprotobuf-dev",
+    "dig": "dnsutils",
+    "etcd": "etcd-server",
+    "etcdctl": "etcd-client",
+    "fusermount3": "fuse3",
+    "ip": "iproute2",
+    "javac": "default-jdk-headless",
+    "mkfs.btrfs": "btrfs-progs",
+    "mvn": "maven",
+    "nft": "nftables",
+    "promtool": "prometheus",
+    "protoc": "protobuf-compiler",
+} | {name: name for name in ["age", "chromium", "haproxy", "npm", "openssl", "strace", "valgrind"]}
+
+# A copy, because Cargo continues to work in `target/debug` while the checks run.
+QUORATE = "target/ci/quorate"
+CLIENT = "target/interop/debug/quorate-interop"
+# The etcd whose answers are right. The one on the path is Debian's, which is older.
+RELEASE = "v3.7.4"
+ETCD = f'"$PWD"/target/etcd/{RELEASE}'
+ETCDUTL = f'"$PWD"/target/etcd/etcdutl-{RELEASE}'
+WEED = '"$PWD"/target/object-store/bin/weed'
+PROTOC = "protoc /usr/include/google/protobuf/descriptor.proto"
+
+
+def conda(name: str, directory: str, package: str) -> Step:
+    create = f'micromamba create --yes --quiet --prefix "$PWD"/target/{directory} --channel conda-forge {package}'
+    return Step(f"install/{name}", f"[[ -x target/{directory}/bin/{name} ]] || {create}", programs="micromamba")
+
+
+def check(name: str, command: str, needs: str = "", programs: str = "", lane: Lane = Lane.SHARED) -> Step:
+    """A Python module that runs the server."""
+    return Step(name, f"python3 -m {command}", lane, f"install/python build/server {needs}", programs)
+
+
+def lint_workspace(directory: str, target: str, options: str = "--all-targets") -> str:
+    return f"""cargo fmt --all --check --manifest-path {directory}/Cargo.toml
+        cargo clippy --locked --manifest-path {directory}/Cargo.toml --target-dir target/{target} {options} -- -D warnings"""
+
+
+PREPARATION = [
+    Step(
+        "install/python",
+        """[[ -x target/venv/bin/pip ]] || python3 -m venv target/venv
+        target/venv/bin/pip install --quiet --disable-pip-version-check --requirement .ci/requirements.txt""",
+    ),
+    Step("install/console", "checks/console/install", programs="npm"),
+    Step(
+        "install/etcd",
+        f"""mkdir -p target/etcd
+        cd target/etcd
+        [[ ! -x etcdutl-{RELEASE} ]] || exit 0
+        [[ -e go.mod ]] || go mod init peer
+        go get go.etcd.io/etcd/server/v3@{RELEASE} go.etcd.io/etcd/etcdutl/v3@{RELEASE}
+        go build -o {RELEASE} go.etcd.io/etcd/server/v3
+        go build -o etcdutl-{RELEASE} go.etcd.io/etcd/etcdutl/v3""",
+        programs="go",
+    ),
+    conda("weed", "object-store", "seaweedfs"),
+    conda("mdbook", "mdbook", "mdbook=0.5"),
+    conda("actionlint", "actionlint", "actionlint"),
+    Step("build/server", f"cargo build --locked --features as-tested\ncp -f target/debug/quorate {QUORATE}", Lane.CARGO),
+    Step("build/client", "cargo build --locked --manifest-path checks/interop/Cargo.toml --target-dir target/interop", programs=PROTOC),
+    Step("build/compare", "cargo build --locked --workspace --features as-tested --bin quorate-compare", Lane.CARGO),
+    Step("build/tests", "cargo test --locked --workspace --no-run", Lane.CARGO),
+]
+
+LINTS = [
+    Step("lint/format", "cargo fmt --all --check"),
+    Step("lint/go", "git ls-files '*.go' | xargs gofmt -l | diff /dev/null -", programs="gofmt"),
+    Step(
+        "lint/python",
+        """scripts="checks/links checks/bench/instructions docs/build packaging/release packaging/licenses.py"
+        ruff check --quiet --select E4,E7,E9,F --ignore E731 .ci checks $scripts
+        mypy --config-file checks/mypy.ini --cache-dir target/mypy
+        strict="mypy --strict --follow-imports=silent --scripts-are-modules --cache-dir target/mypy-strict"
+        $strict checks/bench/train.py checks/manual checks/pairs docs/build packaging/release packaging/licenses.py
+        $strict .ci/main.py .ci/runner.py .ci/steps.py""",
+        needs="install/python",
+    ),
+    Step("lint/links", "checks/links"),
+    Step("lint/licenses", "for arch in amd64 arm64; do python3 -B packaging/licenses.py $arch >/dev/null; done"),
+    Step("lint/console", "checks/console/lint", needs="install/console"),
+    Step("lint/workflow", "target/actionlint/bin/actionlint .github/workflows/*.yml", needs="install/actionlint"),
+    Step("lint/clippy", "cargo clippy --locked --workspace --all-targets -- -D warnings", Lane.CARGO),
+    Step("lint/rustdoc", "RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --features as-tested --no-deps", Lane.CARGO),
+]
+
+PROTOCOLS = [
+    Step(
+        "etcd/compare",
+        f'target/debug/quorate-compare {ETCD}" --unsafe-no-fsync" "{QUORATE} serve" --requests 8000',
+        needs="build/server build/compare install/etcd",
+    ),
+    check("etcd/commands", f"checks.interop.run {QUORATE} {CLIENT}", "build/client", "etcd etcdctl"),
+    Step(
+        "etcd/clients",
+        f"ETCD={ETCD} python3 -m checks.interop.clients {QUORATE} {CLIENT}",
+        needs="install/python install/etcd build/server build/client",
+        programs="etcdctl go openssl",
+    ),
+    check("etcd/snapshots", f"checks.interop.snapshots {QUORATE} {ETCD} {ETCDUTL}", "install/etcd", "etcdctl"),
+    check("etcd/migration", f"checks.interop.migrate {QUORATE} {ETCD}", "install/etcd", "etcdctl openssl"),
+    check("etcd/histories", f"checks.interop.histories {QUORATE} $(command -v etcd etcdctl) {ETCD} {ETCDUTL}", "install/etcd", "etcd etcdctl"),
+    check("etcd/grpc-proxy", f"checks.interop.grpc_proxy {QUORATE} $(command -v etcd) {ETCD}", "install/etcd", "etcd etcdctl"),
+    check("etcd/certificates", f"checks.interop.certificate_forms {QUORATE} {ETCD}", "install/etcd", "openssl"),
+    check("etcd/discovery", f"checks.interop.discovery --required {QUORATE} {ETCD}", "install/etcd", "ip"),
+    check("consul/compare", f"checks.consul compare {QUORATE}", programs="micromamba dig"),
+    check(
+        "consul/clients",
+        f"checks.consul clients {QUORATE} --only cli auth opentofu ttl https register haproxy cut-off prometheus",
+        # The first step of each group downloads the group's programs.
+        "consul/compare",
+        "haproxy promtool ip nft openssl",
+    ),
+    check("zookeeper/compare", f"checks.zookeeper compare {QUORATE}", programs="javac mvn"),
+    check("zookeeper/clients", f"checks.zookeeper clients {QUORATE} --only zkcli java java-3.4 sasl tls curator", "zookeeper/compare", "openssl"),
+    check("zookeeper/undo", f"checks.zookeeper undo {QUORATE}", "zookeeper/compare"),
+    check("zookeeper/migration", f"checks.zookeeper migration {QUORATE}", "zookeeper/compare"),
+    Step("console", f"checks/console/run {QUORATE}", Lane.EXCLUSIVE, "build/server install/console", "chromium"),
+    check("manual/examples", f"checks.manual {QUORATE}", "build/client", "etcdctl go age"),
+    Step("manual/site", 'docs/build --mdbook "$PWD"/target/mdbook/bin/mdbook', needs="install/mdbook"),
+]
+
+PROCESSES = [
+    check("processes/judge", f"checks.harness.selftest {QUORATE}"),
+    check("processes/backups", f"checks.interop.backups {QUORATE} {WEED}", "install/weed", "etcdctl openssl"),
+    check("processes/encrypted-backups", f"checks.interop.backups {QUORATE} {WEED} --encrypted", "install/weed", "etcdctl openssl age"),
+    check("processes/interrupted", f"checks.interop.interrupted --required {QUORATE} {ETCD} --points 8", "install/etcd", "strace"),
+    check("processes/durability", f"checks.interop.durability --required {QUORATE} {CLIENT}", "build/client", "strace", Lane.EXCLUSIVE),
+    check(
+        "processes/faults",
+        f"checks.interop.faults --required {QUORATE} {CLIENT}",
+        "build/client install/weed",
+        "etcd ip nft strace fusermount3 openssl",
+        Lane.EXCLUSIVE,
+    ),
+    # The simulation of members varies the pairs. Real timing is not repeatable, so these are fixed.
+    check(
+        "processes/pairs",
+        f"checks.pairs {QUORATE} --jobs 3 --only recovery.learner.after.corrupt-store.follower.auto.1"
+        " --only corrupt-log.leader.after.wiped.follower.auto.1 --only wiped.leader.after.down.follower.auto+witness.1",
+        programs="ip nft",
+        lane=Lane.EXCLUSIVE,
+    ),
+    check("compat/data", f"checks.compat --only data --current {QUORATE}"),
+]
+
+TESTS = [
+    # The deterministic tests record the coverage marks that they reach.
+    Step(
+        "test/workspace",
+        ': >target/ci/marks\nQUORATE_MARKS="$PWD"/target/ci/marks cargo test --locked --workspace --no-fail-fast',
+        Lane.EXCLUSIVE,
+        "build/tests",
+        "mkfs.btrfs",
+    ),
+    # The archive has its own thread, so its slow tests are not repeated.
+    Step(
+        "test/six-threads",
+        "QUORATE_TEST_CLIENT_THREADS=6 cargo test --locked --workspace --test api -- --skip archive:: --skip timelines::",
+        Lane.EXCLUSIVE,
+        "build/tests",
+    ),
+    Step("test/schedules", "checks/schedules/run --lint", Lane.BACKGROUND),
+    Step("test/alerts", "promtool test rules packaging/monitoring/alerts_test.yml", programs="promtool"),
+    Step("tools/ci", "python3 -B -m unittest discover --buffer .ci"),
+    Step(
+        "tools/client",
+        lint_workspace("checks/interop", "interop") + "\ncargo test --locked --manifest-path checks/interop/Cargo.toml --target-dir target/interop",
+        Lane.BACKGROUND,
+        "build/client",
+    ),
+    Step(
+        "tools/benchmarks",
+        lint_workspace("checks/bench", "bench") + "\ncargo test --locked --manifest-path checks/bench/Cargo.toml --target-dir target/bench",
+        Lane.BACKGROUND,
+        programs=PROTOC,
+    ),
+    # Without its default feature, this workspace needs no C++ compiler.
+    Step("tools/fuzz", lint_workspace("checks/fuzz", "fuzz", "--no-default-features"), Lane.BACKGROUND),
+    Step("compat/api", "python3 -m checks.compat --only api", Lane.CARGO),
+    Step("packages", ".ci/packages", Lane.CARGO),
+    Step("bugs", "checks/proof/kill-table --slice 12", Lane.CARGO, "install/python build/tests"),
+]
+
+STEPS = PREPARATION + LINTS + PROTOCOLS + PROCESSES + TESTS
+
+FULL_STEPS = [
+    Step("full/marks", "target/debug/quorate-marks --seeds 0 --tests target/ci/marks", needs="test/workspace"),
+    check("full/drill", f"checks.soak {QUORATE} --scenario drill --minutes 0", programs="ip nft openssl", lane=Lane.EXCLUSIVE),
+    Step("full/instructions", "CARGO_PROFILE_RELEASE_DEBUG=false checks/bench/instructions --required", Lane.BACKGROUND, programs="valgrind"),
+]
+
+# A part of `test/workspace`, for `.ci/quick`.
+ON_REQUEST = [
+    Step(
+        "architecture",
+        "cargo test --locked --workspace --quiet --test all --bin quorate -- architecture:: docs:: packaging:: flags::table:: reference::",
+        Lane.CARGO,
+    ),
+]

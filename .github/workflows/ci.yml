@@ -1,0 +1,48 @@
+name: CI
+
+on:
+  push:
+    branches: [main]
+  pull_request:
+
+permissions:
+  contents: read
+
+env:
+  RUSTUP_TOOLCHAIN: "1.95"
+
+jobs:
+  linux:
+    strategy:
+      fail-fast: false
+      matrix:
+        include:
+          # No names means all steps. Some of the third-party programs are not available for arm64.
+          - { runner: ubuntu-24.04, steps: "" }
+          - { runner: ubuntu-24.04-arm, steps: "test compat/data etcd" }
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 120
+    # The checks expect Debian's packages, and create mounts and network namespaces.
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/setup-go@v5
+        with: { go-version: "1.26", cache: false }
+      - uses: actions/setup-node@v4
+        with: { node-version: 22 }
+      - uses: mamba-org/setup-micromamba@v2
+      - run: |
+          git config --global --add safe.directory "$PWD"
+          rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
+          apt-get update && apt-get install -y python3-venv
+      - run: .ci/run --keep-going ${{ matrix.steps }}
+
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal
+      - run: cargo build --locked
