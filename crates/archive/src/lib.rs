@@ -15,6 +15,8 @@
 //! | writing | `writer`, `takeover`, `journal`, `clock`, `prune` |
 //! | noticing losses | `audit`, `abandoned` |
 
+#![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod abandoned;
 mod audit;
 mod choose;

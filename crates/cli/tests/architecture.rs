@@ -214,24 +214,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
 ];
 
-/// Crates that never do I/O, read a clock or start a thread.
-const SANS_IO: &[&str] = &["raft", "wal", "node", "kv", "archive", "zookeeper-proto"];
-
-/// Words that their code must not contain, and why.
-const ABSENT: &[(&str, &str)] = &[
-    ("HashMap", "iteration order differs between runs; use BTreeMap"),
-    ("HashSet", "iteration order differs between runs; use BTreeSet"),
-    ("Instant", "clocks are read by the runtime only"),
-    ("SystemTime", "clocks are read by the runtime only"),
-    ("std::fs", "files are reached through the Disk trait"),
-    ("std::net", "sockets belong to the runtime"),
-    ("std::thread", "threads belong to the runtime"),
-    ("thread::spawn", "threads belong to the runtime"),
-    ("tokio", "the sans-I/O crates know no runtime"),
-    ("resume_unwind", "a program may abort on panics; return an error"),
-    ("panic_any", "a program may abort on panics; return an error"),
-];
-
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR"))
         .join("../..")
@@ -379,32 +361,6 @@ fn shipped_programs_count_no_marks() {
     assert!(tree("quorate-sim").contains(counting), "the simulator counts");
 }
 
-#[test]
-fn sans_io_crates_name_no_clock_file_thread_or_unordered_map() {
-    let mut scanned = 0;
-    for krate in SANS_IO {
-        let mut files = Vec::new();
-        rust_files(&root().join("crates").join(krate).join("src"), &mut files);
-        assert!(!files.is_empty(), "{krate} has code");
-        for file in files {
-            scanned += 1;
-            let text = std::fs::read_to_string(&file).expect("a source file");
-            for (number, line) in text.lines().enumerate() {
-                let code = line.split("//").next().unwrap_or_default();
-                for (word, why) in ABSENT {
-                    assert!(
-                        !names(code, word),
-                        "{}:{} names {word}: {why}",
-                        file.display(),
-                        number + 1
-                    );
-                }
-            }
-        }
-    }
-    println!("{scanned} files of sans-I/O crates scanned");
-}
-
 /// Whether `code` has `word` as a whole word.
 fn names(code: &str, word: &str) -> bool {
     let part = |c: char| c.is_alphanumeric() || c == '_';
@@ -468,5 +424,25 @@ fn rust_files(dir: &Path, found: &mut Vec<PathBuf>) {
         } else if path.extension().is_some_and(|extension| extension == "rs") {
             found.push(path);
         }
+    }
+}
+
+#[test]
+fn packages_are_fully_optimized() {
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("Cargo.toml");
+    let overrides = |profile: &str| {
+        let (_, rest) = manifest
+            .split_once(&format!("[profile.{profile}.package]\n"))
+            .expect("a table");
+        let lines = rest.lines().take_while(|line| !line.starts_with('['));
+        lines.filter_map(|line| line.split_once(" = {"))
+    };
+    let inherited: BTreeMap<_, _> = overrides("release").chain(overrides("release-lto")).collect();
+    assert!(!inherited.is_empty());
+    for (name, settings) in inherited {
+        assert!(
+            settings.contains("opt-level = 3"),
+            "`release-lto` must set opt-level = 3 for {name}"
+        );
     }
 }

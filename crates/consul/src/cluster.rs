@@ -15,7 +15,7 @@ use crate::error::{Error, invalid};
 use crate::json::Array;
 use crate::request::Request;
 
-/// The version whose behaviour `checks/consul` compares with ours.
+/// The version whose behaviour `checks/protocols/consul` compares with ours.
 const VERSION: &str = "1.7.3";
 
 /// How often a blocked query for the nodes looks for a change.

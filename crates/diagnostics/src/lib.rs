@@ -1,6 +1,8 @@
 //! What an operator asks a member through the admin API, and the member's metrics. The member's own layers cannot
 //! call any of it. Programs use this crate through `quorate-replica`.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod activity;
 mod browse;
 pub mod history;

@@ -307,7 +307,7 @@ pub(crate) fn put_bytes(out: &mut impl BufMut, bytes: &[u8]) {
 }
 
 fn put_flags(out: &mut impl BufMut, flags: &[bool]) {
-    debug_assert!(flags.len() <= 8, "one byte of flags");
+    assert!(flags.len() <= 8, "one byte of flags");
     out.put_u8(flags.iter().rev().fold(0, |acc, flag| acc << 1 | u8::from(*flag)));
 }
 

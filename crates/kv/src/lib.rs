@@ -17,6 +17,8 @@
 //! way round. `zookeeper` and `consul` are further sets of rules for the same [`Kv`].
 //! Nothing here knows Raft, sockets or the time.
 
+#![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod auth;
 pub mod codec;
 pub mod command;

@@ -16,6 +16,8 @@
 //! Programs use this crate through `quorate-replica`. The store's rules are in `quorate-kv`; Raft's are in
 //! `quorate-raft` and `quorate-node`.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod clock;
 mod cluster;
 mod common;

@@ -1,5 +1,7 @@
 //! [`MemoryLimit`], and its default from the control group or the machine.
 
+#![allow(clippy::disallowed_methods, reason = "a simulation sets the limit itself")]
+
 use std::fmt;
 use std::path::Path;
 

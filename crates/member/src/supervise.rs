@@ -1,6 +1,8 @@
 //! Restarts background tasks that the server can serve without, so that a bug in one of them does not stop
 //! the member.
 
+#![allow(clippy::disallowed_types, reason = "a released signature has this type")]
+
 use std::panic::AssertUnwindSafe;
 use std::time::Duration;
 

@@ -28,6 +28,8 @@
 //! | when to turn to a witness | [`witness`] |
 //! | many groups on one host | [`groups`] |
 
+#![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod about;
 mod apply;
 mod boot;

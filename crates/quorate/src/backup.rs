@@ -171,6 +171,7 @@ pub(crate) fn replay(machine: &mut impl StateMachine, at: LogId, command: Option
 
 /// The new log begins after the last entry, so the state machine must not need any entry again.
 /// A machine may also flush in the background, so this polls until `patience` passes without progress.
+#[allow(clippy::disallowed_methods, reason = "offline commands are not simulated")]
 pub(crate) fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::Result<()> {
     machine.batch_applied();
     let (mut durable, mut progressed) = (machine.durable(), Instant::now());

@@ -68,6 +68,8 @@
 //! thread* writes the log, with one sync for all waiting writes, and the *flusher* runs the state machine's
 //! jobs. With TLS, a further thread does the handshakes of accepted connections.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod backup;
 mod builder;
 mod checkpoint;

@@ -3,6 +3,12 @@
 //! Nodes ignore the marker: the program decides whether one may start beside it. The file is one byte long if
 //! the directory was empty when it was reserved, and is empty otherwise.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "offline commands are not simulated"
+)]
+
 use std::fs::{self, File, OpenOptions};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -36,6 +36,8 @@
 //!
 //! The glossary is in `docs/internals/raft.md`.
 
+#![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub mod config;
 mod core;
 mod durability;

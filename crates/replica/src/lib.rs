@@ -23,6 +23,8 @@
 //!
 //! This crate assembles `quorate-member` and `quorate-diagnostics`.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod released;
 mod replica;
 

@@ -17,6 +17,8 @@
 //! (appending), `recover_groups`, `clean` (what to rewrite, and when) and `rewrite`. For damage: `resume` (replays
 //! past it), `scrub` (finds it), `repair` (drops it) and `intact` (reads what is left).
 
+#![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod clean;
 mod entries;
 mod error;

@@ -21,6 +21,8 @@
 //! | `liveness` | When to renew a session, and when to disconnect |
 //! | `identities`, `sasl` | Authentication |
 
+#![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod connection;
 mod identities;
 pub mod jute;

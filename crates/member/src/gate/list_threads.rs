@@ -1,6 +1,12 @@
 //! Threads that help to read long lists. A list is read on a thread of its own. If no other list has all
 //! helpers, some share its work. Requests that are quick come first where cores are few.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a simulated machine has no spare cores"
+)]
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::thread;

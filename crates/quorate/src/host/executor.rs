@@ -9,6 +9,12 @@
 //! So the runtime is never unattended for longer than one interval, whatever the work does.
 //! Decision 21 has the alternatives.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a simulation has no executor"
+)]
+
 mod pooled;
 
 use std::cell::RefCell;

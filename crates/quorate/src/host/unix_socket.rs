@@ -1,5 +1,7 @@
 //! Unix domain sockets, for programs on one machine.
 
+#![allow(clippy::disallowed_methods, reason = "a simulation has another transport")]
+
 use std::fs;
 use std::io;
 use std::os::unix::fs::FileTypeExt;

@@ -70,6 +70,7 @@ impl Rejoin {
 
 impl Builder {
     /// Sockets that listen where the node will.
+    #[allow(clippy::disallowed_methods, reason = "a simulation binds no socket")]
     fn listeners(&self) -> Result<Vec<TcpListener>, StartError> {
         let listeners: io::Result<_> = match &self.resources.listeners[..] {
             [] => self.config.listen_peers.iter().map(TcpListener::bind).collect(),

@@ -184,6 +184,7 @@ impl Site {
 type Opening<S> = std::pin::Pin<Box<dyn Future<Output = io::Result<S>> + Send>>;
 
 /// These listeners, or else new ones on the configured addresses.
+#[allow(clippy::disallowed_methods, reason = "a simulation binds no socket")]
 fn bind(config: &Config, listeners: Vec<TcpListener>) -> Result<Vec<TcpListener>, StartError> {
     let bind = |address: &SocketAddr| {
         TcpListener::bind(address).map_err(StartError::io(format!("listen for peers on {address}")))

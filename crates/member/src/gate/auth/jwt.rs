@@ -115,6 +115,7 @@ fn scheme(method: &str) -> Option<(SignatureScheme, Option<usize>)> {
 }
 
 impl Keys {
+    #[allow(clippy::disallowed_methods, reason = "a simulation sets the keys itself")]
     fn load(options: &JwtOptions) -> Result<Keys, JwtError> {
         let method = &options.method;
         let secret = match &method[..] {

@@ -13,6 +13,12 @@
 //! | errors of a handshake in words for operators | `explain`: [`explain`]; `rejection` |
 //! | connections between members | `transport`: [`TlsTransport`] |
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "a simulation has another transport"
+)]
+
 mod certificate;
 #[cfg(test)]
 mod chains;
