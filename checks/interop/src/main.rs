@@ -8,8 +8,7 @@
 //! - `load HISTORY` is one of all kinds, noted in a file ([`load`]), which `verify HISTORY` checks
 //!   ([`verify`]);
 //! - `secured CERTS` checks a cluster with certificates and users ([`secured`]);
-//! - `features` uses all that the crate offers ([`api::features`]);
-//! - `status` says who leads, and `move-leader ID` who shall ([`status`]).
+//! - `features` uses all that the crate offers ([`api::features`]).
 //!
 //! `quorate-interop forgetful-disk DIRECTORY` mounts a file system that forgets what was not synced
 //! ([`forgetful`]).
@@ -23,7 +22,6 @@ mod load;
 mod options;
 mod puts;
 mod secured;
-mod status;
 mod verify;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error>>;
@@ -33,7 +31,7 @@ async fn main() {
     let endpoints: Vec<String> = std::env::args().skip(1).collect();
     if endpoints.is_empty() {
         eprintln!(
-            "usage: quorate-interop [puts CLIENTS TOTAL | load HISTORY | verify HISTORY | secured CERTS | features | status | move-leader ID] ENDPOINT…"
+            "usage: quorate-interop [puts CLIENTS TOTAL | load HISTORY | verify HISTORY | secured CERTS | features] ENDPOINT…"
         );
         std::process::exit(2);
     }
@@ -57,21 +55,9 @@ async fn run_command(args: &[String]) -> Option<Result> {
         "load" | "verify" => Some(run_on_history(command, rest).await),
         #[cfg(target_os = "linux")]
         "forgetful-disk" => Some(forgetful::run(rest)),
-        "status" => {
-            status::run(rest).await;
-            Some(Ok(()))
-        }
         "secured" => Some(secured::run(rest).await),
         "features" => Some(api::features::run(rest).await),
-        "move-leader" => Some(run_move_leader(rest).await),
         _ => None,
-    }
-}
-
-async fn run_move_leader(args: &[String]) -> Result {
-    match args {
-        [to, endpoints @ ..] if !endpoints.is_empty() => status::move_leader(to.parse()?, endpoints).await,
-        _ => Err("move-leader needs ID ENDPOINT…".into()),
     }
 }
 

@@ -97,11 +97,15 @@ pub(super) fn outcome(answer: Result<Result<(i64, Told), Error>, tokio::time::er
 
 /// A value as it is stored: filled up with dots.
 fn filled(value: &str, bytes: usize) -> String {
-    format!("{value:.<bytes$}")
+    value.to_owned() + &".".repeat(bytes.saturating_sub(value.len()))
 }
 
 /// A stored value without what it was filled up with.
-pub fn unfilled(value: &[u8]) -> String {
+pub fn unfilled(mut value: &[u8]) -> String {
+    // Trimming single characters is slow in an unoptimized build.
+    while let Some(rest) = value.strip_suffix(&[b'.'; 128]) {
+        value = rest;
+    }
     String::from_utf8_lossy(value).trim_end_matches('.').to_owned()
 }
 
