@@ -80,7 +80,7 @@ LINTS = [
         ruff check --quiet --select E4,E7,E9,F --ignore E731 .ci checks $scripts
         mypy --config-file checks/mypy.ini --cache-dir target/mypy
         strict="mypy --strict --follow-imports=silent --scripts-are-modules --cache-dir target/mypy-strict"
-        $strict checks/bench/train.py checks/manual checks/pairs docs/build packaging/release packaging/licenses.py
+        $strict checks/bench/train.py checks/manual checks/harness checks/processes docs/build packaging/release packaging/licenses.py
         $strict .ci/main.py .ci/runner.py .ci/steps.py""",
         needs="install/python",
     ),
@@ -110,7 +110,7 @@ PROTOCOLS = [
     check("etcd/histories", f"checks.interop.histories {QUORATE} $(command -v etcd etcdctl) {ETCD} {ETCDUTL}", "install/etcd", "etcd etcdctl"),
     check("etcd/grpc-proxy", f"checks.interop.grpc_proxy {QUORATE} $(command -v etcd) {ETCD}", "install/etcd", "etcd etcdctl"),
     check("etcd/certificates", f"checks.interop.certificate_forms {QUORATE} {ETCD}", "install/etcd", "openssl"),
-    check("etcd/discovery", f"checks.interop.discovery --required {QUORATE} {ETCD}", "install/etcd", "ip"),
+    check("etcd/discovery", f"checks.interop.discovery {QUORATE} {ETCD}", "install/etcd", "ip"),
     check("consul/compare", f"checks.consul compare {QUORATE}", programs="micromamba dig"),
     check(
         "consul/clients",
@@ -132,11 +132,11 @@ PROCESSES = [
     check("processes/judge", f"checks.harness.selftest {QUORATE}"),
     check("processes/backups", f"checks.interop.backups {QUORATE} {WEED}", "install/weed", "etcdctl openssl"),
     check("processes/encrypted-backups", f"checks.interop.backups {QUORATE} {WEED} --encrypted", "install/weed", "etcdctl openssl age"),
-    check("processes/interrupted", f"checks.interop.interrupted --required {QUORATE} {ETCD} --points 8", "install/etcd", "strace"),
-    check("processes/durability", f"checks.interop.durability --required {QUORATE} {CLIENT}", "build/client", "strace", Lane.EXCLUSIVE),
+    check("processes/interrupted", f"checks.processes.interrupted {QUORATE} {ETCD} --points 8", "install/etcd", "strace"),
+    check("processes/durability", f"checks.processes.durability {QUORATE} {CLIENT}", "build/client", "strace", Lane.EXCLUSIVE),
     check(
         "processes/faults",
-        f"checks.interop.faults --required {QUORATE} {CLIENT}",
+        f"checks.processes {QUORATE} --jobs 2 under-load",
         "build/client install/weed",
         "etcd ip nft strace fusermount3 openssl",
         Lane.EXCLUSIVE,
@@ -144,8 +144,8 @@ PROCESSES = [
     # The simulation of members varies the pairs. Real timing is not repeatable, so these are fixed.
     check(
         "processes/pairs",
-        f"checks.pairs {QUORATE} --jobs 3 --only recovery.learner.after.corrupt-store.follower.auto.1"
-        " --only corrupt-log.leader.after.wiped.follower.auto.1 --only wiped.leader.after.down.follower.auto+witness.1",
+        f"checks.processes {QUORATE} --jobs 3 recovery.learner.after.corrupt-store.follower.auto.1"
+        " corrupt-log.leader.after.wiped.follower.auto.1 wiped.leader.after.down.follower.auto+witness.1",
         programs="ip nft",
         lane=Lane.EXCLUSIVE,
     ),
@@ -194,8 +194,8 @@ STEPS = PREPARATION + LINTS + PROTOCOLS + PROCESSES + TESTS
 
 FULL_STEPS = [
     Step("full/marks", "target/debug/quorate-marks --seeds 0 --tests target/ci/marks", needs="test/workspace"),
-    check("full/drill", f"checks.soak {QUORATE} --scenario drill --minutes 0", programs="ip nft openssl", lane=Lane.EXCLUSIVE),
-    Step("full/instructions", "CARGO_PROFILE_RELEASE_DEBUG=false checks/bench/instructions --required", Lane.BACKGROUND, programs="valgrind"),
+    check("full/drill", f"checks.processes {QUORATE} drill --minutes 0", programs="ip nft openssl", lane=Lane.EXCLUSIVE),
+    Step("full/instructions", "CARGO_PROFILE_RELEASE_DEBUG=false checks/bench/instructions", Lane.BACKGROUND, programs="valgrind"),
 ]
 
 # A part of `test/workspace`, for `.ci/quick`.
