@@ -27,7 +27,8 @@ def default_seed() -> str:
 
 def install_packages(steps: list[Step]) -> None:
     """If this fails, the steps report what they lack."""
-    packages = sorted({DEBIAN_PACKAGES[name] for step in steps for name in missing_programs(step) if name in DEBIAN_PACKAGES})
+    missing = missing_programs(" ".join(f"{step.programs} {step.optional}" for step in steps))
+    packages = sorted({DEBIAN_PACKAGES[name] for name in missing if name in DEBIAN_PACKAGES})
     if packages and os.geteuid() == 0 and shutil.which("apt-get"):
         environment = os.environ | {"DEBIAN_FRONTEND": "noninteractive"}
         subprocess.run(["apt-get", "update", "-q"], check=False)
@@ -78,7 +79,7 @@ def main() -> int:
     install_packages(steps)
     logs = Path("target/ci")
     logs.mkdir(parents=True, exist_ok=True)
-    runner = Runner(logs, strict=bool(os.environ.get("CI")), keep_going=options.keep_going)
+    runner = Runner(logs, strict=bool(os.environ.get("CI")), keep_going=options.keep_going, timeout=3600 * (12 if options.full else 1.25))
     return 0 if summarize(runner.run(steps)) else 1
 
 

@@ -6,6 +6,7 @@ Checks of real processes mostly wait, and suffer when they lack CPU time. So bui
 import os
 import re
 import shutil
+import signal
 import subprocess
 import time
 from dataclasses import dataclass
@@ -36,6 +37,8 @@ class Step:
     needs: str = ""
     # Commands or absolute paths, separated by spaces.
     programs: str = ""
+    # Also installed, but the step runs without them, and reports what it has skipped.
+    optional: str = ""
 
 
 class Status(Enum):
@@ -54,8 +57,8 @@ class Outcome:
     cpu_seconds: float = 0
 
 
-def missing_programs(step: Step) -> list[str]:
-    return [name for name in step.programs.split() if not (os.path.exists(name) if os.path.isabs(name) else shutil.which(name))]
+def missing_programs(names: str) -> list[str]:
+    return [name for name in names.split() if not (os.path.exists(name) if os.path.isabs(name) else shutil.which(name))]
 
 
 def select(steps: list[Step], names: list[str]) -> list[Step]:
@@ -73,8 +76,8 @@ def select(steps: list[Step], names: list[str]) -> list[Step]:
 
 
 class Runner:
-    def __init__(self, logs: Path, *, strict: bool, keep_going: bool) -> None:
-        self.logs, self.keep_going = logs, keep_going
+    def __init__(self, logs: Path, *, strict: bool, keep_going: bool, timeout: float) -> None:
+        self.logs, self.keep_going, self.timeout = logs, keep_going, timeout
         self.incomplete = Status.FAILED if strict else Status.SKIPPED
         self.outcomes: dict[str, Outcome] = {}
         self.running: dict[int, tuple[Step, subprocess.Popen[bytes], float]] = {}
@@ -99,7 +102,7 @@ class Runner:
         elif unmet := [name for name in needs if self.outcomes[name].status is not Status.OK]:
             skipped = all(self.outcomes[name].status is Status.SKIPPED for name in unmet)
             self.outcomes[step.name] = Outcome(Status.SKIPPED if skipped else Status.NOT_RUN, f"needs {', '.join(unmet)}")
-        elif missing := missing_programs(step):
+        elif missing := missing_programs(step.programs):
             self.outcomes[step.name] = Outcome(self.incomplete, f"{', '.join(missing)} not found")
         elif step.lane.slots + sum(other.lane.slots for other, _, _ in self.running.values() if other.lane.pool == step.lane.pool) > 12:
             return False
@@ -120,23 +123,24 @@ class Runner:
         self.running[process.pid] = (step, process, time.monotonic())
 
     def collect(self) -> None:
-        pid, status, usage = os.wait4(-1, 0)
-        # As a container's first process, this one also inherits orphans.
+        pid, status, usage = os.wait4(-1, os.WNOHANG)
         if pid not in self.running:
+            for other, (_, _, started) in self.running.items():
+                if time.monotonic() - started > self.timeout:
+                    os.kill(other, signal.SIGKILL)
+            time.sleep(0.2)
             return
         step, process, started = self.running.pop(pid)
         process.returncode = os.waitstatus_to_exitcode(status)
-        output = self.log(step).read_text(errors="replace")
+        output, seconds = self.log(step).read_text(errors="replace"), time.monotonic() - started
         if process.returncode != 0:
-            outcome = Outcome(Status.FAILED, f"exit code {process.returncode}")
+            outcome = Outcome(Status.FAILED, "timed out" if seconds > self.timeout else f"exit code {process.returncode}")
         elif skips := re.findall(r"^skipped: (.*)", output, re.M):
             outcome = Outcome(self.incomplete, "; ".join(dict.fromkeys(skips)))
         else:
             outcome = Outcome(Status.OK)
         counts = re.findall(r"^test result: \w+\. (\d+) passed", output, re.M) + re.findall(r"^(\d+) passed, \d+ failed", output, re.M)[-1:]
         outcome.tests = sum(map(int, counts))
-        outcome.seconds, outcome.cpu_seconds = time.monotonic() - started, usage.ru_utime + usage.ru_stime
+        outcome.seconds, outcome.cpu_seconds = seconds, usage.ru_utime + usage.ru_stime
         self.outcomes[step.name] = outcome
-        print(f"=== {step.name}: {outcome.status.value} after {outcome.seconds:.0f} s", flush=True)
-        if outcome.status is Status.FAILED:
-            print(output, flush=True)
+        print(f"=== {step.name}: {outcome.status.value} after {seconds:.0f} s\n{output}", flush=True)

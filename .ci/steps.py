@@ -159,12 +159,18 @@ TESTS = [
         ': >target/ci/marks\nQUORATE_MARKS="$PWD"/target/ci/marks cargo test --locked --workspace --no-fail-fast',
         Lane.EXCLUSIVE,
         "build/tests",
-        "mkfs.btrfs",
+        optional="mkfs.btrfs",
     ),
     # The archive has its own thread, so its slow tests are not repeated.
     Step(
         "test/six-threads",
         "QUORATE_TEST_CLIENT_THREADS=6 cargo test --locked --workspace --test api -- --skip archive:: --skip timelines::",
+        Lane.EXCLUSIVE,
+        "build/tests",
+    ),
+    Step(
+        "test/real-time",
+        "cargo test --locked --workspace --test all -- --ignored slow_apply:: | tee target/ci/real-time\ngrep -q ' 1 passed' target/ci/real-time",
         Lane.EXCLUSIVE,
         "build/tests",
     ),

@@ -7,9 +7,9 @@ from pathlib import Path
 from runner import Lane, Runner, Step, select
 
 
-def statuses(*steps, strict=False, keep_going=True):
+def statuses(*steps, strict=False, keep_going=True, timeout=600):
     with tempfile.TemporaryDirectory() as logs:
-        outcomes = Runner(Path(logs), strict=strict, keep_going=keep_going).run(list(steps))
+        outcomes = Runner(Path(logs), strict=strict, keep_going=keep_going, timeout=timeout).run(list(steps))
     return [outcome.status.value for outcome in outcomes.values()]
 
 
@@ -28,6 +28,9 @@ class Outcomes(unittest.TestCase):
         steps = Step("a", "false", Lane.EXCLUSIVE), Step("b", "true")
         self.assertEqual(statuses(*steps, keep_going=False), ["FAILED", "not run"])
         self.assertEqual(statuses(*steps), ["FAILED", "ok"])
+
+    def test_a_step_that_hangs_fails(self):
+        self.assertEqual(statuses(Step("a", "exec sleep 600"), timeout=0), ["FAILED"])
 
     def test_a_selection_includes_what_it_needs(self):
         steps = [Step("a", ""), Step("b", "", needs="a"), Step("c", ""), Step("d/x", "", needs="b"), Step("d/y", "")]

@@ -36,7 +36,6 @@ jobs:
       - run: |
           git config --global --add safe.directory "$PWD"
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-          apt-get update && apt-get install -y python3-venv
       - run: .ci/run --keep-going ${{ matrix.steps }}
 
   macos:

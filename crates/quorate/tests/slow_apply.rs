@@ -147,6 +147,31 @@ async fn heartbeats_continue_while_the_machine_is_blocked() {
         heartbeat_round(leader).await;
     }
     drop(blocked);
+    assert_eq!(within(leader.propose(add(1))).await, Ok(1));
+    assert!(leader.status().is_leader());
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+#[ignore = "needs a quiet machine; `.ci/run` runs it alone"]
+async fn one_command_that_takes_ten_election_timeouts_causes_no_election() {
+    const ELECTION: Duration = Duration::from_secs(2);
+    let cluster = Cluster::start_adjusted(3, |config| {
+        config.election = ELECTION;
+        config.timeout = PATIENCE;
+    })
+    .await;
+    let leader = cluster.leader().await;
+    cluster.connected().await;
+    let handle = cluster.handle(leader);
+    let term = handle.status().term;
+    assert_eq!(within(handle.propose(add_slowly(1, 10 * ELECTION))).await, Ok(1));
+    assert_eq!(within(handle.propose(add(1))).await, Ok(2));
+    for id in 1..=3 {
+        let now = cluster.handle(id).status();
+        assert_eq!((now.leader, now.term), (Some(NodeId(leader)), term));
+    }
+    assert!(handle.metrics().apply_stalls.get() > 0);
     cluster.stop_all().await;
 }
 
