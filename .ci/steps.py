@@ -50,7 +50,7 @@ PREPARATION = [
         """[[ -x target/venv/bin/pip ]] || python3 -m venv target/venv
         target/venv/bin/pip install --quiet --disable-pip-version-check --requirement .ci/requirements.txt""",
     ),
-    Step("install/console", "checks/console/install", programs="npm"),
+    Step("install/console", "checks/protocols/console/install", programs="npm"),
     Step(
         "install/etcd",
         f"""mkdir -p target/etcd
@@ -66,7 +66,7 @@ PREPARATION = [
     conda("mdbook", "mdbook", "mdbook=0.5"),
     conda("actionlint", "actionlint", "actionlint"),
     Step("build/server", f"cargo build --locked --features as-tested\ncp -f target/debug/quorate {QUORATE}", Lane.CARGO),
-    Step("build/client", "cargo build --locked --manifest-path checks/interop/Cargo.toml --target-dir target/interop", programs=PROTOC),
+    Step("build/client", "cargo build --locked --manifest-path checks/protocols/etcd/Cargo.toml --target-dir target/interop", programs=PROTOC),
     Step("build/compare", "cargo build --locked --workspace --features as-tested --bin quorate-compare", Lane.CARGO),
     Step("build/tests", "cargo test --locked --workspace --no-run", Lane.CARGO),
 ]
@@ -76,17 +76,17 @@ LINTS = [
     Step("lint/go", "git ls-files '*.go' | xargs gofmt -l | diff /dev/null -", programs="gofmt"),
     Step(
         "lint/python",
-        """scripts="checks/links checks/bench/instructions docs/build packaging/release packaging/licenses.py"
+        """scripts="checks/links checks/benchmarks/instructions docs/build packaging/release packaging/licenses.py"
         ruff check --quiet --select E4,E7,E9,F --ignore E731 .ci checks $scripts
         mypy --config-file checks/mypy.ini --cache-dir target/mypy
         strict="mypy --strict --follow-imports=silent --scripts-are-modules --cache-dir target/mypy-strict"
-        $strict checks/bench/train.py checks/manual checks/harness checks/processes docs/build packaging/release packaging/licenses.py
+        $strict checks/benchmarks/train.py checks/processes/manual checks/support/harness checks/processes docs/build packaging/release packaging/licenses.py
         $strict .ci/main.py .ci/runner.py .ci/steps.py""",
         needs="install/python",
     ),
     Step("lint/links", "checks/links"),
     Step("lint/licenses", "for arch in amd64 arm64; do python3 -B packaging/licenses.py $arch >/dev/null; done"),
-    Step("lint/console", "checks/console/lint", needs="install/console"),
+    Step("lint/console", "checks/protocols/console/lint", needs="install/console"),
     Step("lint/workflow", "target/actionlint/bin/actionlint .github/workflows/*.yml", needs="install/actionlint"),
     Step("lint/clippy", "cargo clippy --locked --workspace --all-targets -- -D warnings", Lane.CARGO),
     Step("lint/rustdoc", "RUSTDOCFLAGS='-D warnings' cargo doc --locked --workspace --features as-tested --no-deps", Lane.CARGO),
@@ -98,40 +98,40 @@ PROTOCOLS = [
         f'target/debug/quorate-compare {ETCD}" --unsafe-no-fsync" "{QUORATE} serve" --requests 8000',
         needs="build/server build/compare install/etcd",
     ),
-    check("etcd/commands", f"checks.interop.run {QUORATE} {CLIENT}", "build/client", "etcd etcdctl"),
+    check("etcd/commands", f"checks.protocols.etcd.run {QUORATE} {CLIENT}", "build/client", "etcd etcdctl"),
     Step(
         "etcd/clients",
-        f"ETCD={ETCD} python3 -m checks.interop.clients {QUORATE} {CLIENT}",
+        f"ETCD={ETCD} python3 -m checks.protocols.etcd.clients {QUORATE} {CLIENT}",
         needs="install/python install/etcd build/server build/client",
         programs="etcdctl go openssl",
     ),
-    check("etcd/snapshots", f"checks.interop.snapshots {QUORATE} {ETCD} {ETCDUTL}", "install/etcd", "etcdctl"),
-    check("etcd/migration", f"checks.interop.migrate {QUORATE} {ETCD}", "install/etcd", "etcdctl openssl"),
-    check("etcd/histories", f"checks.interop.histories {QUORATE} $(command -v etcd etcdctl) {ETCD} {ETCDUTL}", "install/etcd", "etcd etcdctl"),
-    check("etcd/grpc-proxy", f"checks.interop.grpc_proxy {QUORATE} $(command -v etcd) {ETCD}", "install/etcd", "etcd etcdctl"),
-    check("etcd/certificates", f"checks.interop.certificate_forms {QUORATE} {ETCD}", "install/etcd", "openssl"),
-    check("etcd/discovery", f"checks.interop.discovery {QUORATE} {ETCD}", "install/etcd", "ip"),
-    check("consul/compare", f"checks.consul compare {QUORATE}", programs="micromamba dig"),
+    check("etcd/snapshots", f"checks.protocols.etcd.snapshots {QUORATE} {ETCD} {ETCDUTL}", "install/etcd", "etcdctl"),
+    check("etcd/migration", f"checks.protocols.etcd.migrate {QUORATE} {ETCD}", "install/etcd", "etcdctl openssl"),
+    check("etcd/histories", f"checks.protocols.etcd.histories {QUORATE} $(command -v etcd etcdctl) {ETCD} {ETCDUTL}", "install/etcd", "etcd etcdctl"),
+    check("etcd/grpc-proxy", f"checks.protocols.etcd.grpc_proxy {QUORATE} $(command -v etcd) {ETCD}", "install/etcd", "etcd etcdctl"),
+    check("etcd/certificates", f"checks.protocols.etcd.certificate_forms {QUORATE} {ETCD}", "install/etcd", "openssl"),
+    check("etcd/discovery", f"checks.protocols.etcd.discovery {QUORATE} {ETCD}", "install/etcd", "ip"),
+    check("consul/compare", f"checks.protocols.consul compare {QUORATE}", programs="micromamba dig"),
     check(
         "consul/clients",
-        f"checks.consul clients {QUORATE} --only cli auth opentofu ttl https register haproxy cut-off prometheus",
+        f"checks.protocols.consul clients {QUORATE} --only cli auth opentofu ttl https register haproxy cut-off prometheus",
         # The first step of each group downloads the group's programs.
         "consul/compare",
         "haproxy promtool ip nft openssl",
     ),
-    check("zookeeper/compare", f"checks.zookeeper compare {QUORATE}", programs="javac mvn"),
-    check("zookeeper/clients", f"checks.zookeeper clients {QUORATE} --only zkcli java java-3.4 sasl tls curator", "zookeeper/compare", "openssl"),
-    check("zookeeper/undo", f"checks.zookeeper undo {QUORATE}", "zookeeper/compare"),
-    check("zookeeper/migration", f"checks.zookeeper migration {QUORATE}", "zookeeper/compare"),
-    Step("console", f"checks/console/run {QUORATE}", Lane.EXCLUSIVE, "build/server install/console", "chromium"),
-    check("manual/examples", f"checks.manual {QUORATE}", "build/client", "etcdctl go age"),
+    check("zookeeper/compare", f"checks.protocols.zookeeper compare {QUORATE}", programs="javac mvn"),
+    check("zookeeper/clients", f"checks.protocols.zookeeper clients {QUORATE} --only zkcli java java-3.4 sasl tls curator", "zookeeper/compare", "openssl"),
+    check("zookeeper/undo", f"checks.protocols.zookeeper undo {QUORATE}", "zookeeper/compare"),
+    check("zookeeper/migration", f"checks.protocols.zookeeper migration {QUORATE}", "zookeeper/compare"),
+    Step("console", f"checks/protocols/console/run {QUORATE}", Lane.EXCLUSIVE, "build/server install/console", "chromium"),
+    check("manual/examples", f"checks.processes.manual {QUORATE}", "build/client", "etcdctl go age"),
     Step("manual/site", 'docs/build --mdbook "$PWD"/target/mdbook/bin/mdbook', needs="install/mdbook"),
 ]
 
 PROCESSES = [
-    check("processes/judge", f"checks.harness.selftest {QUORATE}"),
-    check("processes/backups", f"checks.interop.backups {QUORATE} {WEED}", "install/weed", "etcdctl openssl"),
-    check("processes/encrypted-backups", f"checks.interop.backups {QUORATE} {WEED} --encrypted", "install/weed", "etcdctl openssl age"),
+    check("processes/judge", f"checks.support.harness.selftest {QUORATE}"),
+    check("processes/backups", f"checks.protocols.etcd.backups {QUORATE} {WEED}", "install/weed", "etcdctl openssl"),
+    check("processes/encrypted-backups", f"checks.protocols.etcd.backups {QUORATE} {WEED} --encrypted", "install/weed", "etcdctl openssl age"),
     check("processes/interrupted", f"checks.processes.interrupted {QUORATE} {ETCD} --points 8", "install/etcd", "strace"),
     check("processes/durability", f"checks.processes.durability {QUORATE} {CLIENT}", "build/client", "strace", Lane.EXCLUSIVE),
     check(
@@ -149,7 +149,7 @@ PROCESSES = [
         programs="ip nft",
         lane=Lane.EXCLUSIVE,
     ),
-    check("compat/data", f"checks.compat --only data --current {QUORATE}"),
+    check("compat/data", f"checks.processes.compat --only data --current {QUORATE}"),
 ]
 
 TESTS = [
@@ -174,24 +174,24 @@ TESTS = [
         Lane.EXCLUSIVE,
         "build/tests",
     ),
-    Step("test/schedules", "checks/schedules/run --lint", Lane.BACKGROUND),
+    Step("test/schedules", "checks/simulation/schedules/run --lint", Lane.BACKGROUND),
     Step("test/alerts", "promtool test rules packaging/monitoring/alerts_test.yml", programs="promtool"),
     Step("tools/ci", "python3 -B -m unittest discover --buffer .ci"),
     Step(
         "tools/client",
-        lint_workspace("checks/interop", "interop") + "\ncargo test --locked --manifest-path checks/interop/Cargo.toml --target-dir target/interop",
+        lint_workspace("checks/protocols/etcd", "interop") + "\ncargo test --locked --manifest-path checks/protocols/etcd/Cargo.toml --target-dir target/interop",
         Lane.BACKGROUND,
         "build/client",
     ),
     Step(
         "tools/benchmarks",
-        lint_workspace("checks/bench", "bench") + "\ncargo test --locked --manifest-path checks/bench/Cargo.toml --target-dir target/bench",
+        lint_workspace("checks/benchmarks", "bench") + "\ncargo test --locked --manifest-path checks/benchmarks/Cargo.toml --target-dir target/bench",
         Lane.BACKGROUND,
         programs=PROTOC,
     ),
     # Without its default feature, this workspace needs no C++ compiler.
-    Step("tools/fuzz", lint_workspace("checks/fuzz", "fuzz", "--no-default-features"), Lane.BACKGROUND),
-    Step("compat/api", "python3 -m checks.compat --only api", Lane.CARGO),
+    Step("tools/fuzz", lint_workspace("checks/protocols/fuzz", "fuzz", "--no-default-features"), Lane.BACKGROUND),
+    Step("compat/api", "python3 -m checks.processes.compat --only api", Lane.CARGO),
     Step("packages", ".ci/packages", Lane.CARGO),
     Step("bugs", "checks/proof/kill-table --slice 12", Lane.CARGO, "install/python build/tests"),
 ]
@@ -201,7 +201,7 @@ STEPS = PREPARATION + LINTS + PROTOCOLS + PROCESSES + TESTS
 FULL_STEPS = [
     Step("full/marks", "target/debug/quorate-marks --seeds 0 --tests target/ci/marks", needs="test/workspace"),
     check("full/drill", f"checks.processes {QUORATE} drill --minutes 0", programs="ip nft openssl", lane=Lane.EXCLUSIVE),
-    Step("full/instructions", "CARGO_PROFILE_RELEASE_DEBUG=false checks/bench/instructions", Lane.BACKGROUND, programs="valgrind"),
+    Step("full/instructions", "CARGO_PROFILE_RELEASE_DEBUG=false checks/benchmarks/instructions", Lane.BACKGROUND, programs="valgrind"),
 ]
 
 # A part of `test/workspace`, for `.ci/quick`.

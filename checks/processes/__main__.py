@@ -18,7 +18,7 @@ from collections import Counter
 from functools import cache, partial
 from pathlib import Path
 
-from checks.harness import ROOT, Failed, Timeout, skip
+from checks.support.harness import ROOT, Failed, Timeout, skip
 from checks.processes.disks import PRIVATE_MOUNTS
 from checks.processes.run import Run
 from checks.processes.scenarios import SCENARIOS, expand, find, missing

@@ -3,7 +3,7 @@
 import os
 import ssl
 
-from checks.harness.certificates import Authority
+from checks.support.harness.certificates import Authority
 
 
 class Credentials:

@@ -6,7 +6,7 @@ import shutil
 from collections.abc import Callable
 from pathlib import Path
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 
 SECTOR, BLOCK = 512, 4096
 FRAME_MAGIC = b"QwFr"

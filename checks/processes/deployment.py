@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import TypeVar
 from urllib.parse import urlsplit
 
-from checks.harness import Cluster, Failed, Member, Place, Timeout, environment, wait_for
-from checks.harness.commands import execute, output
-from checks.harness.judge import verdict
-from checks.harness.member import UNWELCOME
+from checks.support.harness import Cluster, Failed, Member, Place, Timeout, environment, wait_for
+from checks.support.harness.commands import execute, output
+from checks.support.harness.judge import verdict
+from checks.support.harness.member import UNWELCOME
 from checks.processes.clients.etcd import PASSWORD, Etcd, Json
 from checks.processes.clients.store import TIMEOUT, Target, Unavailable, Unknown, retry
 from checks.processes.credentials import Credentials

@@ -7,8 +7,8 @@ import tempfile
 from pathlib import Path
 from typing import Self
 
-from checks.harness import Failed, missing_program
-from checks.harness.commands import Dialog, execute, output
+from checks.support.harness import Failed, missing_program
+from checks.support.harness.commands import Dialog, execute, output
 
 # Precedes a command that uses a `SmallDisk`, which then needs no root.
 PRIVATE_MOUNTS = ["unshare", "--mount", *(["--map-root-user"] if os.geteuid() else [])]

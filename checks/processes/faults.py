@@ -8,8 +8,8 @@ from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
-from checks.harness import Member, Place, wait_for
-from checks.harness.network import CLIENTS
+from checks.support.harness import Member, Place, wait_for
+from checks.support.harness.network import CLIENTS
 from checks.processes import damage
 from checks.processes.damage import Damage, Missed
 from checks.processes.deployment import Deployment

@@ -6,7 +6,7 @@ import subprocess
 from pathlib import Path
 from typing import Self
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.processes import strace
 
 # All by which bytes come to a file or become durable.

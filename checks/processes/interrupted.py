@@ -20,8 +20,8 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from checks.harness import Cluster, Member, Place, skip
-from checks.interop.snapshots import b64, everything, fill, post
+from checks.support.harness import Cluster, Member, Place, skip
+from checks.protocols.etcd.snapshots import b64, everything, fill, post
 from checks.processes import strace
 
 CALLS = "mkdir,mkdirat,write,pwrite64,pwritev,fsync,fdatasync,ftruncate,fallocate,rename,renameat,renameat2,unlink,unlinkat"

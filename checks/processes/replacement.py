@@ -5,7 +5,7 @@ import signal
 import subprocess
 from typing import Self
 
-from checks.harness import Failed, Member, Place, environment
+from checks.support.harness import Failed, Member, Place, environment
 from checks.processes.faults import Faults
 
 # How `member replace` may end before its time: killed, told that a step is not possible now, or nobody answers.

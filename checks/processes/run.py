@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from contextlib import ExitStack
 from pathlib import Path
 
-from checks.harness import Place
-from checks.harness.network import Network
+from checks.support.harness import Place
+from checks.support.harness.network import Network
 
 
 class Run:

@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from checks.harness import missing_program, network, skip
+from checks.support.harness import missing_program, network, skip
 from checks.processes import disks, injection
 from checks.processes.pairs.cases import Case, sample
 from checks.processes.pairs.scenario import Pair

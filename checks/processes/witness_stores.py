@@ -6,9 +6,9 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from checks.harness import ROOT, Member, Place
-from checks.harness.commands import execute
-from checks.interop.seaweed import ObjectStore
+from checks.support.harness import ROOT, Member, Place
+from checks.support.harness.commands import execute
+from checks.protocols.etcd.seaweed import ObjectStore
 from checks.processes.run import Run
 
 WEED = os.environ.get("WEED", str(ROOT / "target/object-store/bin/weed"))

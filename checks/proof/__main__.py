@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterable
 from fnmatch import fnmatchcase
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.proof import detect, mutants
 from checks.proof.build import Build
 from checks.proof.patches import read_patches

@@ -18,7 +18,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks.harness import ROOT, Failed
+from checks.support.harness import ROOT, Failed
 from checks.proof.patches import Patch, source_files
 from checks.proof.rewrite import File
 

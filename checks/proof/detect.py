@@ -4,7 +4,7 @@ import random
 import re
 from collections.abc import Iterator
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.proof.build import SCRATCH, Build, program_of, run
 from checks.proof.patches import Patch
 

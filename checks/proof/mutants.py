@@ -5,7 +5,7 @@ import re
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypedDict
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.proof.build import SCRATCH, Build, program_of
 
 COVERAGE = SCRATCH / "coverage.jsonl"

@@ -6,7 +6,7 @@ import subprocess
 import tempfile
 from pathlib import Path
 
-from checks.harness import ROOT, Failed
+from checks.support.harness import ROOT, Failed
 
 
 class Patch:

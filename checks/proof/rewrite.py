@@ -6,7 +6,7 @@ from collections.abc import Iterator
 import tree_sitter_rust
 from tree_sitter import Language, Node, Parser
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 
 PARSER = Parser(Language(tree_sitter_rust.language()))
 # A line that no switch can turn off, such as a new field. It is added after each copy of the line before it.

@@ -7,7 +7,7 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.processes.clients.etcd import PASSWORD, b64
 from checks.processes.clients.store import Conflict, Expired, Http, NoSpace, Rejected, Store, Target, Unavailable, Unknown
 

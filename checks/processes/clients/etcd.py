@@ -7,7 +7,7 @@ from collections.abc import Generator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.processes.clients.store import Conflict, Expired, Http, NoSpace, Rejected, Store, Target, Unavailable, Unknown
 
 PORT = 2379

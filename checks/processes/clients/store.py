@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPResponse, HTTPSConnection, IncompleteRead
 from typing import TypeVar
 
-from checks.harness import Failed, wait_for
+from checks.support.harness import Failed, wait_for
 
 # Seconds after which a client gives up on a request and moves to another member.
 TIMEOUT = 15

@@ -6,9 +6,9 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.processes.clients.store import REQUESTS_PER_CONNECTION, TIMEOUT, Conflict, Expired, NoSpace, Rejected, Store, Target, Unavailable, Unknown
-from checks.zookeeper.wire import Connection, Notification, Op, Reply
+from checks.protocols.zookeeper.wire import Connection, Notification, Op, Reply
 
 PORT = 2181
 ROOT = "/soak"

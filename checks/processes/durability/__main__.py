@@ -20,7 +20,7 @@ import threading
 from base64 import b64encode
 from collections.abc import Iterator
 
-from checks.harness import Cluster, skip
+from checks.support.harness import Cluster, skip
 from checks.processes import strace
 from checks.processes.durability.doctored import DOCTORED, NotApplicable
 from checks.processes.durability.verdict import Lines, Puts, Verdict

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from checks.harness import Failed, Member
+from checks.support.harness import Failed, Member
 from checks.processes.clients.etcd import b64, decode
 from checks.processes.damage import PIVOT
 from checks.processes.deployment import Deployment

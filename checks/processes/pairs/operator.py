@@ -13,8 +13,8 @@ from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
-from checks.harness import Failed, Member, Timeout, wait_for
-from checks.harness.commands import execute
+from checks.support.harness import Failed, Member, Timeout, wait_for
+from checks.support.harness.commands import execute
 from checks.processes.clients.etcd import Json
 from checks.processes.damage import move_away
 from checks.processes.deployment import Deployment

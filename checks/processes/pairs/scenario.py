@@ -3,7 +3,7 @@
 import shutil
 from contextlib import ExitStack
 
-from checks.harness import Failed, Member, wait_for
+from checks.support.harness import Failed, Member, wait_for
 from checks.processes import witness_stores
 from checks.processes.damage import CANARY_SECTIONS, PIVOT
 from checks.processes.deployment import Deployment

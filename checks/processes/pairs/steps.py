@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from checks.harness import Failed, Member, wait_for
+from checks.support.harness import Failed, Member, wait_for
 from checks.processes import damage
 from checks.processes.damage import Missed
 from checks.processes.deployment import Deployment

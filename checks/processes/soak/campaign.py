@@ -11,9 +11,9 @@ import random
 import time
 from abc import ABC, abstractmethod
 
-from checks.compat.releases import released_binary
-from checks.harness import Failed, Timeout, wait_for
-from checks.harness.commands import output
+from checks.processes.compat.releases import released_binary
+from checks.support.harness import Failed, Timeout, wait_for
+from checks.support.harness.commands import output
 from checks.processes.clients import consul
 from checks.processes.clients.consul import Consul
 from checks.processes.clients.etcd import ALL_ROWS, PASSWORD, Etcd, Json, decode, prefix_range

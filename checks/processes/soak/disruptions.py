@@ -6,7 +6,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 
-from checks.harness import Failed, Member, Timeout
+from checks.support.harness import Failed, Member, Timeout
 from checks.processes import damage
 from checks.processes.clients.etcd import Etcd
 from checks.processes.clients.store import NoSpace, Unavailable

@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
-from checks.harness import Failed, Member
+from checks.support.harness import Failed, Member
 from checks.processes import damage
 from checks.processes.clients.etcd import Etcd, Json
 from checks.processes.clients.store import Unavailable, retry

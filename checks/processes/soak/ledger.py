@@ -7,7 +7,7 @@ import zlib
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.processes.clients.store import Rejected, Store
 
 # A protocol and a name.

@@ -4,14 +4,14 @@ import time
 from contextlib import closing
 from typing import NamedTuple
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.processes.clients.consul import Consul
 from checks.processes.clients.etcd import Etcd, Json, decode, prefix_range
 from checks.processes.clients.store import Unknown
 from checks.processes.clients.zookeeper import ROOT, ZooKeeper
 from checks.processes.soak.ledger import Key, count_in, fingerprint
 from checks.processes.soak.workloads import COUNTER, Load
-from checks.zookeeper.wire import Connection, Op
+from checks.protocols.zookeeper.wire import Connection, Op
 
 # A stream is resumed on another member after this many seconds.
 STREAM_SECONDS = 20

@@ -8,8 +8,8 @@ import random
 import shutil
 from contextlib import closing
 
-from checks.harness import Failed, wait_for
-from checks.harness.commands import execute, output
+from checks.support.harness import Failed, wait_for
+from checks.support.harness.commands import execute, output
 from checks.processes.clients import consul, zookeeper
 from checks.processes.clients.consul import Consul, split_row
 from checks.processes.clients.etcd import ALL_ROWS, Etcd, Json, decode

@@ -10,8 +10,8 @@ import subprocess
 import time
 from collections.abc import Callable
 
-from checks.harness import Failed, Member, Timeout, environment
-from checks.harness.commands import COMMAND_TIMEOUT
+from checks.support.harness import Failed, Member, Timeout, environment
+from checks.support.harness.commands import COMMAND_TIMEOUT
 from checks.processes import damage
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from checks.harness import Failed, Member
+from checks.support.harness import Failed, Member
 from checks.processes.clients.etcd import Json
 from checks.processes.deployment import Deployment
 

@@ -7,8 +7,8 @@ which has no catalog, they can be registered only after finalization. If this ve
 
 import json
 
-from checks.harness import Member
-from checks.harness.commands import execute
+from checks.support.harness import Member
+from checks.support.harness.commands import execute
 from checks.processes.run import Run
 from checks.processes.soak import audit
 from checks.processes.soak.campaign import Campaign

@@ -9,8 +9,8 @@ import threading
 from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
-from checks.harness import Failed, free_port, wait_for
-from checks.harness.network import CLIENTS
+from checks.support.harness import Failed, free_port, wait_for
+from checks.support.harness.network import CLIENTS
 from checks.processes.clients.consul import Consul
 from checks.processes.clients.etcd import Json, prefix_range
 from checks.processes.clients.store import NoSpace, retry

@@ -8,7 +8,7 @@ from collections import Counter, deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from checks.harness import Failed
+from checks.support.harness import Failed
 from checks.processes.clients.store import Conflict, Expired, NoSpace, Store, Unavailable
 from checks.processes.soak.ledger import Ledger, count_in, fingerprint
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
 
-from checks.harness import Failed, Timeout
-from checks.harness.commands import Dialog, execute
+from checks.support.harness import Failed, Timeout
+from checks.support.harness.commands import Dialog, execute
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults
 

@@ -2,9 +2,9 @@
 
 import os
 
-from checks.harness import Member, free_ports
-from checks.harness.certificates import Authority
-from checks.harness.commands import execute
+from checks.support.harness import Member, free_ports
+from checks.support.harness.certificates import Authority
+from checks.support.harness.commands import execute
 from checks.processes.credentials import Credentials
 from checks.processes.deployment import NO_KEY, Deployment
 from checks.processes.run import Run

@@ -4,7 +4,7 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 
-from checks.harness import Failed, Member
+from checks.support.harness import Failed, Member
 from checks.processes.clients.etcd import Json, b64
 from checks.processes.clients.store import Unavailable
 from checks.processes.deployment import Deployment

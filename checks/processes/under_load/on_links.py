@@ -1,7 +1,7 @@
 """Connections between members that lie: they lose bytes or change them, and stay open."""
 
 
-from checks.harness import free_port
+from checks.support.harness import free_port
 from checks.processes.deployment import Deployment
 from checks.processes.relay import MISHAPS, Relay
 from checks.processes.run import Run

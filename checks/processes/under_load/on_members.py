@@ -2,7 +2,7 @@
 
 from contextlib import suppress
 
-from checks.harness import Failed, Member, Place, free_port
+from checks.support.harness import Failed, Member, Place, free_port
 from checks.processes.clients.store import Unavailable
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults

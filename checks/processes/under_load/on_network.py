@@ -3,8 +3,8 @@
 import time
 from collections.abc import Callable
 
-from checks.harness import Failed, Member, skip
-from checks.harness.commands import execute
+from checks.support.harness import Failed, Member, skip
+from checks.support.harness.commands import execute
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults
 from checks.processes.run import Run

@@ -10,8 +10,8 @@ import time
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
-from checks.consul.clients_patroni import ACCOUNT, PYTHON, REQUIREMENTS, postgresql_programs
-from checks.harness import Failed, Member, environment, wait_for
+from checks.protocols.consul.clients_patroni import ACCOUNT, PYTHON, REQUIREMENTS, postgresql_programs
+from checks.support.harness import Failed, Member, environment, wait_for
 from checks.processes.run import Run
 from checks.processes.under_load.on_witness import scene
 

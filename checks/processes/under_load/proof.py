@@ -2,7 +2,7 @@
 
 from contextlib import closing
 
-from checks.harness import Failed, wait_for
+from checks.support.harness import Failed, wait_for
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults
 from checks.processes.run import Run

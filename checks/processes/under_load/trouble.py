@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 
-from checks.harness import Member
+from checks.support.harness import Member
 from checks.processes.damage import Missed
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults, Hosts

@@ -309,7 +309,7 @@ fn the_tests_reuse_the_build_of_the_demo() {
         let variants: Vec<_> = tested.iter().filter(|other| other.starts_with(name)).collect();
         assert!(
             variants.contains(&package),
-            "the demo builds {package}, but the tests {variants:?}: update checks/features/Cargo.toml"
+            "the demo builds {package}, but the tests {variants:?}: update checks/support/features/Cargo.toml"
         );
     }
 }
@@ -388,7 +388,13 @@ fn unsafe_code_is_forbidden_outside_the_allocator() {
     );
     for (krate, _) in ALLOWED_DEPENDENCIES {
         let folder = krate.strip_prefix("quorate-").unwrap_or("quorate");
-        let places = ["crates", "checks"].map(|place| root().join(place).join(folder).join("Cargo.toml"));
+        let places = [
+            "crates",
+            "checks/protocols",
+            "checks/simulation",
+            "checks/support",
+        ]
+        .map(|place| root().join(place).join(folder).join("Cargo.toml"));
         let manifest = places.iter().find(|place| place.exists()).expect("a manifest");
         let text = std::fs::read_to_string(manifest).expect("a manifest");
         let lints = match folder {

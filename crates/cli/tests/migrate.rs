@@ -1,4 +1,4 @@
-//! `quorate migrate`, as far as that needs no etcd. `checks/interop/migrate.py` moves real clusters.
+//! `quorate migrate`, as far as that needs no etcd. `checks/protocols/etcd/migrate.py` moves real clusters.
 
 use std::fs;
 use std::net::TcpListener;

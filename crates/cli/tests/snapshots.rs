@@ -1,4 +1,4 @@
-//! `quorate snapshot`: a cluster is saved, and another one begins with it. `checks/interop` does the same
+//! `quorate snapshot`: a cluster is saved, and another one begins with it. `checks/protocols/etcd` does the same
 //! with etcd's tools.
 
 use crate::common;

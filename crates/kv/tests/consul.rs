@@ -1,4 +1,4 @@
-//! Consul's keys and sessions on the store. `checks/consul` compares their rules with a real Consul; these tests cover
+//! Consul's keys and sessions on the store. `checks/protocols/consul` compares their rules with a real Consul; these tests cover
 //! what only Quorate has.
 
 use std::time::Duration;

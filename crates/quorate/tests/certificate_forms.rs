@@ -1,6 +1,6 @@
 //! Certificates in the forms that etcd accepts, valid and with each defect.
 //!
-//! `checks/interop/certificate_cases.py` generates the cases with OpenSSL, and `certificate_forms.py` beside it
+//! `checks/protocols/etcd/certificate_cases.py` generates the cases with OpenSSL, and `certificate_forms.py` beside it
 //! checks them against a real etcd.
 
 use std::collections::BTreeMap;

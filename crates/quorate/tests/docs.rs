@@ -18,14 +18,14 @@ fn all_pages_with_rust_code_are_doctests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..");
     let included = concat!(
         include_str!("../src/lib.rs"),
-        include_str!("../../../checks/test-cluster/src/lib.rs")
+        include_str!("../../../checks/support/test-cluster/src/lib.rs")
     );
     let mut all = Vec::new();
     pages(&root.join("docs"), &mut all);
     for page in ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"] {
         all.push(root.join(page));
     }
-    // Its examples need a server and a third-party client, so `checks/manual` compiles and runs them.
+    // Its examples need a server and a third-party client, so `checks/processes/manual` compiles and runs them.
     all.retain(|page| !page.ends_with("docs/using-the-store.md"));
     let mut with_rust = 0;
     for page in all {

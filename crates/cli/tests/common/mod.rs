@@ -140,7 +140,7 @@ impl Server {
         self.flags.push(flag.to_owned());
     }
 
-    /// Declares a fault of `checks/harness/symptoms.txt`, before the test injects it.
+    /// Declares a fault of `checks/support/harness/symptoms.txt`, before the test injects it.
     pub fn explain(&self, fault: &str) {
         self.judge().explain(fault);
     }

@@ -1,4 +1,4 @@
-//! ZooKeeper's tree on the store. `checks/zookeeper` compares its rules with a real ZooKeeper; these tests cover
+//! ZooKeeper's tree on the store. `checks/protocols/zookeeper` compares its rules with a real ZooKeeper; these tests cover
 //! what only Quorate has.
 
 mod formats;

@@ -1,4 +1,4 @@
-//! The expected results are those of etcd 3.4.23 and 3.7.4; `checks/interop/histories.py` compares with them.
+//! The expected results are those of etcd 3.4.23 and 3.7.4; `checks/protocols/etcd/histories.py` compares with them.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! What only Quorate's catalog has: nodes without agents, refusals, and roles. `checks/consul` compares the rest.
+//! What only Quorate's catalog has: nodes without agents, refusals, and roles. `checks/protocols/consul` compares the rest.
 
 use serde_json::json;
 

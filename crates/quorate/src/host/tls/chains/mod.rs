@@ -298,7 +298,7 @@ fn record_the_verdicts_of_etcd() {
     let input = serde_json::to_vec(&cases(&rows).map(describe).collect::<Vec<_>>()).unwrap();
     let mut go = Command::new("go")
         .args(["run", "./chains"])
-        .current_dir(format!("{root}/../../checks/interop/clients/go"))
+        .current_dir(format!("{root}/../../checks/protocols/etcd/clients/go"))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()

@@ -1,0 +1,336 @@
+"""Measures large stores beside etcd: the operations whose cost grows with the store, and deletes of millions of keys.
+
+`store` fills a cluster with Kubernetes' objects, mostly pods of 4 KiB, and runs each operation under steady puts and
+lists. `deletes` removes short keys from one member with a memory limit of 256 MiB, by a range, a lease and Consul's
+recursive delete. The exit code is 1 if a step of Quorate causes an election, exceeds the memory limit or fails a put.
+
+Use a release build on an idle machine. The disk of TMPDIR needs `--members` + 2 times `--gib`.
+"""
+
+import base64
+import http.client
+import json
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing, contextmanager, suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from checks.benchmarks.side_by_side import MIB, Results, argument_parser, memory_mib
+from checks.support.harness import Cluster, Failed, Member, Place, Timeout, environment, free_port, wait_for
+
+PODS, PODS_PER_NODE, POD_BYTES, POD_DIGITS = b"/bench/registry/pods/", 500, 4096, 12
+# The steady load has keys of its own.
+STEADY_KEYS, PUTS_PER_SECOND = 5000, 200
+KEYS_PER_TXN, CONSUL_KEYS_PER_TXN = 2000, 128
+COMPACTED = "required revision has been compacted"
+# No step may take longer.
+STEP_SECONDS = 3600
+
+
+def encoded(data: bytes) -> str:
+    return base64.b64encode(data).decode()
+
+
+def request(url: str, method: str, path: str, body: object = None, timeout: float = STEP_SECONDS) -> Any:
+    with closing(http.client.HTTPConnection(url.removeprefix("http://"), timeout=timeout)) as connection:
+        connection.request(method, path, None if body is None else json.dumps(body))
+        response = connection.getresponse()
+        text = response.read()
+        if response.status != 200:
+            raise Failed(f"{path}: status {response.status}: {text[:300]!r}")
+        return json.loads(text)
+
+
+def call(member: Member, method: str, timeout: float = STEP_SECONDS, **fields: object) -> Any:
+    return request(member.place.client_url, "POST", f"/v3/{method}", fields, timeout)
+
+
+def finds(member: Member, key: bytes, end: bytes = b"", serializable: bool = False) -> bool | None:
+    """Whether a key of the range exists. None if the member does not answer."""
+    with suppress(OSError, Failed):
+        return "kvs" in call(member, "kv/range", 5, key=encoded(key), range_end=encoded(end), limit=1, serializable=serializable)
+    return None
+
+
+def cpu_seconds(member: Member) -> float:
+    fields = Path(f"/proc/{member.process.pid}/stat").read_text().rpartition(")")[2].split()
+    return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
+
+
+def written_mib(member: Member) -> float:
+    counts = dict(line.split(": ") for line in Path(f"/proc/{member.process.pid}/io").read_text().splitlines())
+    return int(counts["write_bytes"]) / MIB
+
+
+@dataclass
+class Run:
+    """One server's share of the measurements."""
+
+    name: str
+    server: list[str]
+    restore: list[str]
+    quorate: str
+    results: Results
+    faults: list[str]
+
+    @property
+    def is_quorate(self) -> bool:
+        return self.name == "Quorate"
+
+    def cluster(self, size: int, limit_mib: int, *flags: str) -> Cluster:
+        own = [f"--memory-limit={limit_mib}MiB", *flags] if self.is_quorate else [f"--quota-backend-bytes={1 << 40}"]
+        cluster = Cluster(self.name, self.server, flags=[f"--max-txn-ops={KEYS_PER_TXN}", *own], size=size)
+        cluster.grace_seconds = 0
+        return cluster
+
+    def client(self, member: Member, *words: str) -> list[str]:
+        return [self.quorate, *words, f"--endpoints={member.place.client_url}"]
+
+    def command(self, command: Sequence[str]) -> str:
+        done = subprocess.run(command, capture_output=True, text=True, env=environment(), timeout=STEP_SECONDS)
+        if done.returncode:
+            raise Failed(f"{' '.join(command[1:3])}: {done.stderr[-500:]}{done.stdout[-500:]}")
+        return done.stdout
+
+    def bench(self, member: Member, *words: str) -> "subprocess.Popen[bytes]":
+        options = [f"--key-space={STEADY_KEYS}", f"--duration={STEP_SECONDS}s", "--timeout=600s", "-o", "json"]
+        return subprocess.Popen(self.client(member, "bench", *words, *options), stdout=subprocess.PIPE, env=environment())
+
+    @contextmanager
+    def step(self, name: str, members: list[Member], limit_mib: int, value_bytes: int = POD_BYTES) -> Iterator[None]:
+        """Measures a block. The first member, which must stay up, gets the load. The block may add members to the list."""
+        first = members[0]
+        term = call(first, "maintenance/status")["raftTerm"]
+        for member in members:
+            Path(f"/proc/{member.process.pid}/clear_refs").write_text("5")
+        puts = self.bench(first, "put", f"--rate={PUTS_PER_SECOND}", f"--value-size={value_bytes}")
+        lists = self.bench(first, "range", "--limit=500", "--rate=2", "--clients=1")
+        try:
+            time.sleep(1)
+            began = time.monotonic()
+            yield
+            self.results.add(f"{name}, s", self.name, time.monotonic() - began)
+        finally:
+            for load in (puts, lists):
+                load.send_signal(signal.SIGINT)
+            put, listed = (json.loads(load.communicate()[0]) for load in (puts, lists))
+        peak = max(memory_mib(member.process.pid, "VmHWM") for member in members)
+        self.results.add(f"{name}: put p99, ms", self.name, put["latency_ms"]["p99"])
+        self.results.add(f"{name}: slowest put, ms", self.name, put["latency_ms"]["max"])
+        self.results.add(f"{name}: peak resident MiB", self.name, peak)
+        # A compaction between two pages ends a list, on any server.
+        errors = {text: count for text, count in (put["errors"] | listed["errors"]).items() if not text.endswith(COMPACTED)}
+        problems = {
+            "an election": call(first, "maintenance/status")["raftTerm"] != term,
+            f"{peak:.0f} MiB": self.is_quorate and peak > limit_mib,
+            f"failed requests: {errors}": bool(errors),
+        }
+        for problem in (problem for problem, has_happened in problems.items() if has_happened):
+            print(f"{self.name}: {name}: {problem}", file=sys.stderr)
+            if self.is_quorate:
+                self.faults.append(f"{name}: {problem}")
+
+    @contextmanager
+    def timed(self, name: str) -> Iterator[None]:
+        began = time.monotonic()
+        yield
+        self.results.add(f"{name}, s", self.name, time.monotonic() - began)
+
+    def delete(self, member: Member, send: Callable[[], object], is_done: Callable[[], object]) -> None:
+        """A delete that outlasts the request timeout is still applied."""
+        try:
+            send()
+        except Failed as failure:
+            print(f"{self.name}: {failure}", file=sys.stderr)
+            if self.is_quorate:
+                self.faults.append(str(failure))
+        member.wait_until("the delete", is_done)
+
+    def compact(self, member: Member) -> None:
+        revision = call(member, "kv/put", key=encoded(b"last"))["header"]["revision"]
+        self.command(self.client(member, "compaction", "--physical", revision, f"--command-timeout={STEP_SECONDS}s"))
+
+
+class Store:
+    """The part `store`."""
+
+    LIMIT_MIB = 1024
+
+    def __init__(self, run: Run, cluster: Cluster, gib: float) -> None:
+        self.run, self.cluster = run, cluster
+        self.nodes = max(2, round(gib * (1 << 30) / (PODS_PER_NODE * POD_BYTES)))
+        leader = call(cluster.members[0], "maintenance/status")["leader"]
+        cluster.members.sort(key=lambda member: call(member, "maintenance/status")["header"]["member_id"] != leader)
+        self.leader, self.last = cluster.members[0], cluster.members[-1]
+
+    def pod(self, share: float) -> bytes:
+        return PODS + b"%0*d" % (POD_DIGITS, int(self.nodes * PODS_PER_NODE * share) - 1)
+
+    def step(self, name: str, members: list[Member] | None = None) -> Any:
+        return self.run.step(name, members or list(self.cluster.members), self.LIMIT_MIB)
+
+    def serves(self, member: Member, serializable: bool = False) -> None:
+        member.wait_until(f"{member.name} to serve", lambda: finds(member, self.pod(1), serializable=serializable))
+
+    def measure(self) -> None:
+        run, leader = self.run, self.leader
+        with run.timed("fill"):
+            size = [f"--nodes={self.nodes}", f"--pods-per-node={PODS_PER_NODE}", "--api-servers=0"]
+            run.command(run.client(leader, "bench", "kubernetes", *size, "--duration=1s", "--timeout=600s"))
+        steady = [f"--total={STEADY_KEYS}", f"--key-space={STEADY_KEYS}", f"--value-size={POD_BYTES}", "--sequential"]
+        run.command(run.client(leader, "bench", "put", *steady, "--timeout=600s"))
+        if not finds(leader, self.pod(1)):
+            raise Failed(f"the load generator has not written {self.pod(1)!r}")
+        os.sync()
+        run.results.add("store, MiB", run.name, int(call(leader, "maintenance/status")["dbSize"]) / MIB)
+        with self.step("idle"):
+            time.sleep(10)
+        with run.timed("restart after a crash"):
+            self.last.kill()
+            self.last.start()
+            self.serves(self.last)
+        self.add_learner()
+        if run.is_quorate:
+            with self.step("scrub and comparison"):
+                run.command(run.client(leader, "scrub"))
+        if run.is_quorate and self.last is not leader:
+            self.repair("repair", "corrupt-store", lambda directory: (directory / "store").unlink())
+            self.repair("rejoin", "lost-data", shutil.rmtree)
+        self.back_up()
+        with self.step("delete of half the pods"):
+            end = self.pod(0.5)
+            run.delete(
+                leader,
+                lambda: call(leader, "kv/deleterange", key=encoded(PODS), range_end=encoded(end)),
+                lambda: finds(leader, self.pod(0.25)) is False,
+            )
+        with self.step("compaction"):
+            run.compact(leader)
+        with self.step("defragmentation"):
+            run.command(run.client(leader, "defrag", f"--command-timeout={STEP_SECONDS}s"))
+
+    def add_learner(self) -> None:
+        run, leader = self.run, self.leader
+        learner = self.cluster.newcomer(Place.local(f"{self.cluster.dir}/learner"))
+        members = list(self.cluster.members)
+
+        def add() -> Any:
+            # etcd refuses a change until it has been connected to all members for a while.
+            with suppress(Failed):
+                return call(leader, "cluster/member/add", peerURLs=[learner.place.peer_url], isLearner=True)
+
+        added = wait_for("the learner to be added", add, 60, 1)
+        try:
+            with self.step("new learner", members):
+                before = cpu_seconds(leader)
+                learner.start()
+                members.append(learner)
+                self.serves(learner, serializable=True)
+                run.results.add("new learner: CPU of it and the leader, s", run.name, cpu_seconds(leader) - before + cpu_seconds(learner))
+                run.results.add("new learner: MiB that it writes", run.name, written_mib(learner))
+        finally:
+            learner.kill()
+        call(leader, "cluster/member/remove", ID=added["member"]["ID"])
+        shutil.rmtree(learner.place.data_dir)
+
+    def repair(self, name: str, fault: str, damage: Callable[[Path], None]) -> None:
+        self.last.kill()
+        self.last.judge.explain(fault)
+        damage(Path(self.last.place.data_dir))
+        os.sync()
+        members = self.cluster.others(self.last)
+        with self.step(name, members):
+            self.last.start()
+            members.append(self.last)
+            self.serves(self.last)
+        self.last.judge.recovered()
+
+    def back_up(self) -> None:
+        with tempfile.TemporaryDirectory() as directory:
+            with self.step("backup"):
+                self.run.command(self.run.client(self.leader, "snapshot", "save", f"{directory}/snapshot"))
+            with self.run.timed("restore"):
+                self.run.command([*self.run.restore, "snapshot", "restore", f"{directory}/snapshot", f"--data-dir={directory}/data"])
+        os.sync()
+
+
+def measure_deletes(run: Run, keys: int) -> None:
+    limit_mib, lease, consul = 256, 7, f"http://127.0.0.1:{free_port()}"
+
+    def names(per_txn: int) -> Iterator[list[str]]:
+        return ([f"k/{n:09}" for n in range(first, min(first + per_txn, keys))] for first in range(0, keys, per_txn))
+
+    def measure(name: str, member: Member, send: Callable[[], object], is_done: Callable[[], object]) -> None:
+        with run.step(f"delete by {name}, until it is compacted", [member], limit_mib, value_bytes=256):
+            with run.timed(f"delete by {name}"):
+                run.delete(member, send, is_done)
+            run.compact(member)
+
+    with run.cluster(1, limit_mib, f"--listen-consul-urls={consul}") as cluster:
+        member = cluster.members[0]
+        call(member, "lease/grant", ID=lease, TTL=24 * 3600)
+        for batch in names(KEYS_PER_TXN):
+            call(member, "kv/txn", success=[{"request_put": {"key": encoded(key.encode()), "lease": lease}} for key in batch])
+        member.shut_down()
+        filled = shutil.copytree(member.place.data_dir, f"{cluster.dir}/filled")
+        deletes = {
+            "a range": lambda: call(member, "kv/deleterange", key=encoded(b"k/"), range_end=encoded(b"k0")),
+            "a lease": lambda: call(member, "lease/revoke", ID=lease),
+        }
+        last = b"k/%09d" % (keys - 1)
+        for name, send in deletes.items():
+            member.kill()
+            shutil.rmtree(member.place.data_dir)
+            shutil.copytree(filled, member.place.data_dir)
+            os.sync()
+            member.start()
+            member.wait_until("it serves", lambda: finds(member, last))
+            measure(name, member, send, lambda: finds(member, last) is False)
+        if run.is_quorate:
+            for batch in names(CONSUL_KEYS_PER_TXN):
+                request(consul, "PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key}} for key in batch])
+            row = b"__quorate/consul/kv/" + last
+            if not finds(member, row):
+                raise Failed(f"Consul's last key is not stored as {row!r}")
+            measure("Consul", member, lambda: request(consul, "DELETE", "/v1/kv/k/?recurse"), lambda: finds(member, row) is False)
+
+
+def main() -> int:
+    parser = argument_parser(__doc__, ["store", "deletes"])
+    parser.add_argument("--etcd", nargs=2, metavar=("ETCD", "ETCDUTL"), help="the programs to compare with")
+    parser.add_argument("--gib", type=float, default=20, help="the size of the values in `store` (default: 20)")
+    parser.add_argument("--members", type=int, choices=[1, 3], default=1, help="the voters in `store`; repairs need 3")
+    parser.add_argument("--keys", type=int, default=5_000_000, help="the keys in `deletes` (default: 5,000,000)")
+    arguments = parser.parse_args()
+    # Unwinding stops the servers.
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit("terminated"))
+    Timeout.seconds = STEP_SECONDS
+    quorate, results = str(arguments.binary.resolve()), Results(("Quorate", "etcd"))
+    faults: list[str] = []
+    runs = [Run("Quorate", [quorate, "serve"], [quorate], quorate, results, faults)]
+    if arguments.etcd:
+        runs.append(Run("etcd", arguments.etcd[:1], arguments.etcd[1:], quorate, results, faults))
+    try:
+        for run in runs:
+            if "store" in arguments.only:
+                with run.cluster(arguments.members, Store.LIMIT_MIB, "--auto-rejoin") as cluster:
+                    Store(run, cluster, arguments.gib).measure()
+            if "deletes" in arguments.only:
+                measure_deletes(run, arguments.keys)
+    finally:
+        results.print()
+    for fault in faults:
+        print(f"FAILED: {fault}")
+    return 1 if faults else 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,88 @@
+"""Checks that the working tree is compatible with the released versions: its public Rust API, their stored data, and a
+rolling upgrade under load.
+
+The first two use the files in `fixtures`. The upgrade and `--record` build the releases from the git history into target/compat.
+The exit code is 1 if a check fails.
+"""
+
+import argparse
+import functools
+import sys
+from pathlib import Path
+
+from checks.processes.compat import releases, stored, upgrade
+from checks.processes.compat.api import Api, Promise, breaking_changes
+
+ACCEPTED = Path(__file__).with_name("accepted.txt")
+FIXTURES = Path(__file__).resolve().with_name("fixtures")
+# These lack the protocols that `stored` uses. The crates' own tests have fixtures of their formats.
+WITHOUT_DATA = ("0.1.0", "0.1.1")
+current_documentation = functools.cache(releases.current_documentation)
+current_binary = functools.cache(releases.current_binary)
+
+
+def check_api(version: str) -> tuple[str, list[str]]:
+    released = Promise.load(FIXTURES / f"api-{version}.json.xz")
+    changes = breaking_changes(released, Api(current_documentation(), released))
+    lines = (line.partition(" ") for line in ACCEPTED.read_text().splitlines() if not line.startswith("#"))
+    accepted = [change for versions, _, change in lines if version in versions.split(",")]
+    problems = [change for change in changes if change not in accepted]
+    problems += [f"no longer applies, remove it from {ACCEPTED.name}: {change}" for change in accepted if change not in changes]
+    return f"{len(released.facts)} facts about {len(released.crates)} crates, {len(accepted)} accepted differences", problems
+
+
+def check_upgrade(version: str, released: Path | None, current: Path | None) -> tuple[str, list[str]]:
+    try:
+        return upgrade.check(version, released or releases.released_binary(version), current or current_binary())
+    except RuntimeError as error:
+        return "aborted", [str(error)]
+
+
+def check_data(version: str, current: Path | None) -> tuple[str, list[str]]:
+    try:
+        return stored.check(version, FIXTURES / f"data-{version}.tar.xz", current or current_binary())
+    except (RuntimeError, OSError) as error:
+        return "aborted", [str(error)]
+
+
+def record(name: str, version: str, released: Path | None) -> tuple[str, list[str]]:
+    if name == "api":
+        Promise.of(Api(releases.released_documentation(version))).save(FIXTURES / f"api-{version}.json.xz")
+    else:
+        stored.record(version, released or releases.released_binary(version), FIXTURES / f"data-{version}.tar.xz")
+    return "recorded", []
+
+
+def prebuilt(argument: str) -> tuple[str, Path]:
+    version, _, path = argument.partition("=")
+    if version not in releases.RELEASES or not Path(path).is_file():
+        raise argparse.ArgumentTypeError("expected a released version, `=`, and the path of its binary")
+    return version, Path(path).resolve()
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python3 -m checks.processes.compat", description=__doc__)
+    parser.add_argument("--only", action="append", choices=["api", "data", "upgrade"], help="run this check only")
+    parser.add_argument("--record", action="store_true", help="write the fixtures of the releases instead")
+    parser.add_argument("--release", action="append", choices=list(releases.RELEASES), help="check against this version only")
+    parser.add_argument("--binary", action="append", default=[], type=prebuilt, metavar="VERSION=PATH", help="a prebuilt release")
+    parser.add_argument("--current", type=lambda path: Path(path).resolve(), metavar="PATH", help="the current binary")
+    options = parser.parse_args()
+    checks = {
+        "api": check_api,
+        "data": lambda version: check_data(version, options.current),
+        "upgrade": lambda version: check_upgrade(version, dict(options.binary).get(version), options.current),
+    }
+    failed = False
+    for name in options.only or checks:
+        for version in options.release or releases.RELEASES:
+            if (name == "data" and version in WITHOUT_DATA) or (name == "upgrade" and options.record):
+                continue
+            summary, problems = record(name, version, dict(options.binary).get(version)) if options.record else checks[name](version)
+            print(f"{name} {version}: {'FAILED' if problems else 'ok'} ({summary})", *problems, sep="\n  ", flush=True)
+            failed |= bool(problems)
+    return int(failed)
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,102 @@
+"""The part of a fixture that needs a second cluster, from 0.3.0 on: two members of which one has taken over with the witness, the server
+with the witness's record, and an encrypted archive and snapshot. The key is generated for the fixture and protects nothing else.
+"""
+
+import contextlib
+import fcntl
+import json
+import os
+import subprocess
+import tempfile
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from checks.processes.compat.repaired import post
+from checks.support.harness import Member, Place, environment, member_flags
+from checks.protocols.etcd.backups import b64, wait_for
+
+KEY_FILE = "--backup-key-file=key"
+# The log has the witness's URL, so the addresses are fixed.
+PLACES = {name: Place(f"http://127.0.3.{k}:11379", f"http://127.0.3.{k}:11380", name) for k, name in enumerate(["n1", "n2", "witness"], 1)}
+
+
+@contextlib.contextmanager
+def servers(binary: Path, home: Path) -> Iterator[tuple[Member, Member]]:
+    """Runs the witness's server, and yields the members, which the caller starts."""
+    with contextlib.ExitStack() as stack:
+        lock = os.open(f"/tmp/quorate-compat-{os.getuid()}", os.O_CREAT | os.O_WRONLY | os.O_NOFOLLOW, 0o600)
+        stack.callback(os.close, lock)
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        logs = stack.enter_context(tempfile.TemporaryDirectory())
+
+        def server(name: str, *initial: str) -> Member:
+            flags = member_flags(name, PLACES[name], [(peer, PLACES[peer]) for peer in initial])
+            member = Member(name, PLACES[name], [str(binary), "serve", *flags], f"{logs}/{name}", cwd=home)
+            stack.push(member)
+            return member
+
+        witness = server("witness")
+        witness.start()
+        read(witness)
+        yield server("n1", "n1", "n2"), server("n2", "n1", "n2")
+
+
+def read(member: Member) -> Any:
+    """Its keys, as soon as it serves."""
+    response: dict[str, Any] = {}
+
+    def has_answered() -> bool:
+        response.update(post(member, "v3/kv/range", key=b64("a"), range_end=b64("z")))
+        return True
+
+    member.wait_until(f"{member.name} to serve", has_answered, 120)
+    return response.get("kvs", [])
+
+
+def run(binary: Path, home: Path, *words: str) -> subprocess.CompletedProcess[str]:
+    return subprocess.run([binary, *words], cwd=home, env=environment(), capture_output=True, text=True, timeout=300)
+
+
+def record(binary: Path, home: Path) -> None:
+    def retry(*words: str) -> None:
+        wait_for(" ".join(words), lambda: run(binary, home, *words).returncode == 0)
+
+    home.mkdir()
+    subprocess.run(["age-keygen", "--output", home / "key"], check=True, capture_output=True)
+    with servers(binary, home) as (survivor, outdated):
+        at = f"--endpoints={survivor.place.client_url}"
+        for member in (survivor, outdated):
+            member.command += [f"--initial-witness={PLACES['witness'].client_url}/record", "--backup-to=archive", KEY_FILE]
+            member.start()
+        wait_for("the witness", lambda: json.loads(run(binary, home, "witness", "status", "-o", "json", at).stdout).get("has_vote"))
+        retry("put", "both", "1", at)
+        retry("backup", "verify", "--from=archive", KEY_FILE)
+        read(outdated)
+        outdated.kill()
+        retry("put", "alone", "2", at)
+        expected = read(survivor)
+        retry("backup", "verify", "--from=archive", KEY_FILE, f"--at={expected[0]['mod_revision']}")
+        retry("snapshot", "save", "snapshot.db", KEY_FILE, at)
+    (home / "expected.json").write_text(json.dumps(expected))
+
+
+def check(binary: Path, home: Path) -> list[str]:
+    found = {}
+    with servers(binary, home) as (survivor, outdated):
+        outdated.judge.explain("outdated")
+        with outdated:
+            outdated.wait_until("the witness to refuse n2", lambda: "n1 went on without it" in outdated.log_text(), 120)
+        for member in (survivor, outdated):
+            member.start()
+            found[f"{member.name} with the witness"] = read(member)
+    for name, command in {"archive": ["restore", "--from=archive"], "snapshot": ["snapshot", "restore", "snapshot.db"]}.items():
+        member = Member.alone([str(binary), "serve"], Place.local(f"{home}/from-{name}"))
+        if "encrypted" not in run(binary, home, *command, f"--data-dir=keyless-{name}").stderr:
+            raise RuntimeError(f"the {name} needs no key")
+        if (done := run(binary, home, *command, KEY_FILE, *member.identity())).returncode:
+            raise RuntimeError(f"the encrypted {name}: {done.stderr}")
+        with member:
+            found[f"the encrypted {name}"] = read(member)
+    expected = json.loads((home / "expected.json").read_text())
+    return [f"{subject}: expected {expected}, found {rows}" for subject, rows in found.items() if rows != expected]

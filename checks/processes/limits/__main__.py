@@ -1,0 +1,144 @@
+"""Checks that --memory-limit holds on every port, and measures how much one client's load delays another's small requests.
+
+One member gets each load in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
+request; all repeat this. Meanwhile `quorate bench` sends small puts and reads. The check fails if the member's peak resident memory
+exceeds the limit, or if a small request fails. A load in checks/known-failures.txt must fail as listed. Latencies are only reported. Use a
+release build on an idle Linux machine.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import json
+import os
+import resource
+import subprocess
+import sys
+from collections.abc import Iterable
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+from checks.support.harness import Cluster, free_port
+from checks.processes.limits.known import judge, known_failures
+from checks.processes.limits.loads import Load, all_loads, data
+from checks.processes.limits.wire import Request
+
+PROMPT, STALLING, VANISHING = range(3)
+
+
+class Member(Cluster):
+    """A cluster of one, with every port."""
+
+    grace_seconds = 0
+
+    def __init__(self, binary: str, limit_mib: int) -> None:
+        self.ports = {name: free_port() for name in ("metrics", "consul", "zookeeper")}
+        urls = [f"--listen-{name}-urls={'tcp' if name == 'zookeeper' else 'http'}://127.0.0.1:{port}" for name, port in self.ports.items()]
+        flags = [*urls, f"--memory-limit={limit_mib}MiB", "--bcrypt-cost=4"]
+        super().__init__("limits", [binary, "serve"], flags=flags, size=1)
+        for name, url in (("client", self.places[0].client_url), ("peer", self.places[0].peer_url)):
+            self.ports[name] = int(url.rpartition(":")[2])
+        self.binary, self.endpoint = binary, f"--endpoints={self.endpoints[0]}"
+
+    def wait_until_ready(self) -> None:
+        put = [self.binary, "put", "x", "1", self.endpoint]
+        self.members[0].wait_until("the first write", lambda: subprocess.run(put, capture_output=True).returncode == 0)
+
+    def take_peak_mib(self) -> int:
+        """The peak resident memory since the last call."""
+        process = Path(f"/proc/{self.members[0].process.pid}")
+        peak = int((process / "status").read_text().split("VmHWM:")[1].split()[0]) >> 10
+        (process / "clear_refs").write_text("5")
+        return peak
+
+    def probe(self, kind: str, seconds: int) -> "subprocess.Popen[bytes]":
+        flags = ["--rate=200", f"--duration={seconds}s", "--key-space=100", "--connections=1", "--user=root:secret", "--dial-timeout=10s"]
+        return subprocess.Popen([self.binary, "bench", kind, self.endpoint, "-o", "json", *flags], stdout=subprocess.PIPE)
+
+
+class Clients:
+    def __init__(self, member: Member) -> None:
+        self.member, self.largest = member, 0
+
+    async def call(self, request: Request, behavior: int = PROMPT, is_upload: bool = False) -> None:
+        # The probes come from 127.0.0.1.
+        reader, writer = await asyncio.open_connection("127.0.0.1", self.member.ports[request.port], local_addr=("127.0.0.2", 0))
+        try:
+            await request.send(reader, writer, int(is_upload and behavior == STALLING))
+            received, has_ended = 0, behavior != PROMPT
+            while not has_ended:
+                piece, has_ended = await request.receive(reader)
+                received += len(piece)
+                self.largest = max(self.largest, received)
+            await asyncio.sleep({PROMPT: 0, STALLING: 1, VANISHING: 0.02}[behavior])
+        finally:
+            writer.transport.abort()
+
+    async def send_all(self, requests: Iterable[Request], seconds: int = 60) -> None:
+        for request in requests:
+            await asyncio.wait_for(self.call(request), seconds)
+
+    async def repeat(self, request: Request, behavior: int, is_upload: bool) -> None:
+        while True:
+            # The member may refuse a request by closing its connection.
+            with contextlib.suppress(ConnectionError, asyncio.IncompleteReadError):
+                await self.call(request, behavior, is_upload)
+            await asyncio.sleep(0.5)
+
+    async def run(self, load: Load, seconds: int) -> None:
+        if load.is_single:
+            return await self.send_all(load.requests, 900)
+        routes = len(load.requests)
+        clients = [self.repeat(load.requests[n % routes], n // routes % 3, load.is_upload) for n in range(load.clients)]
+        if load.trigger:
+            clients.append(Clients(self.member).repeat(load.trigger, PROMPT, False))
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(asyncio.gather(*clients), seconds)
+
+
+def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
+    asyncio.run(Clients(member).send_all(load.setup))
+    clients, probes = Clients(member), [member.probe(kind, arguments.seconds) for kind in ("put", "range")]
+    # Real clients have machines of their own, so these get the CPU time that the member and the probes leave.
+    with ThreadPoolExecutor(1, initializer=os.nice, initargs=(19,)) as thread:
+        thread.submit(asyncio.run, clients.run(load, arguments.seconds)).result()
+    puts, reads = (json.loads(probe.communicate()[0]) for probe in probes)
+    peak = member.take_peak_mib()
+    faults = {
+        "over the limit": peak > arguments.limit_mib,
+        f"small requests failed: {puts['errors']} {reads['errors']}": puts["failed"] or reads["failed"],
+        f"the largest response had {clients.largest} bytes": clients.largest < load.expected,
+    }
+    print(f"{load.name:38}{peak:9}{puts['latency_ms']['p99']:12.1f}{reads['latency_ms']['p99']:13.1f}", flush=True)
+    return judge(load.name, [fault for fault, is_found in faults.items() if is_found])
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python3 -m checks.processes.limits", description=__doc__)
+    parser.add_argument("quorate")
+    parser.add_argument("--limit-mib", type=int, default=256)
+    parser.add_argument("--seconds", type=int, default=5, help="the duration of each load")
+    parser.add_argument("--only", nargs="+", default=[""], help="parts of the names of the loads to run")
+    arguments = parser.parse_args()
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    loads = list(all_loads())
+    if unknown := known_failures().keys() - {load.name for load in loads}:
+        sys.exit(f"these known failures name no load: {sorted(unknown)}")
+    loads = [load for load in loads if any(part in load.name for part in arguments.only)]
+    if not loads:
+        parser.error("--only matches no load")
+    batches = [[load] for load in loads if load.is_single]
+    if shared := [load for load in loads if not load.is_single]:
+        batches.insert(0, [Load("none", [], 0, 0, setup=list(data())), *shared])
+    print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
+    results: list[bool] = []
+    for batch in batches:
+        with Member(arguments.quorate, arguments.limit_mib) as member:
+            results += [measure(member, load, arguments) for load in batch]
+    listed = sum(load.name in known_failures() for load in loads)
+    print(f"{len(results)} loads, {listed} listed as known failures, {results.count(False)} unexpected results")
+    sys.exit(not all(results))
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,1 @@
+"""Checks of each protocol against the original server and other people's clients."""

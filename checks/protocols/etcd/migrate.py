@@ -1,0 +1,529 @@
+"""Moves from a live etcd to Quorate with `quorate migrate`, while clients write, and compares both revision by revision.
+
+Usage: python3 -m checks.protocols.etcd.migrate QUORATE ETCD [--keys N] [--seconds N] [--members 1|3] [--seed N]
+All clients use the new members' addresses from the beginning, and so must find every write there that was acknowledged, before the switch
+or after it. A watch that is resumed at its last revision must see every change exactly once. Then a second cluster moves to a single member,
+with a process that ends while writes are paused, a frozen member, and a way back. Ends with exit code 1 if anything is wrong.
+"""
+
+import argparse
+import contextlib
+import fcntl
+import json
+import os
+import pty
+import random
+import re
+import signal
+import socket
+import subprocess
+import tempfile
+import termios
+import threading
+import time
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from checks.support.harness import Cluster, Member, Place, free_port, member_flags
+from checks.protocols.etcd.histories import put_and_delete
+from checks.protocols.etcd.run import program
+from checks.protocols.etcd.snapshots import b64, compare, fill, keys_at, post
+
+PATIENCE = 120
+Event = dict[str, Any]
+
+
+def watched(endpoint: str, start: int, timeout: float) -> Iterator[list[Event]]:
+    """All changes from a revision on, until the connection ends. Each answer has whole revisions."""
+    create = {"key": b64(b"\0"), "range_end": b64(b"\0"), "start_revision": start}
+    request = urllib.request.Request(f"{endpoint}/v3/watch", data=json.dumps({"create_request": create}).encode())
+    with urllib.request.urlopen(request, timeout=timeout) as answer:
+        for line in answer:
+            result = json.loads(line).get("result", {})
+            if result.get("canceled"):
+                raise RuntimeError(f"the watch from revision {start} was cancelled: {result}")
+            if events := result.get("events"):
+                yield events
+
+
+def revision(event: Event) -> int:
+    return int(event["kv"]["mod_revision"])
+
+
+def history(endpoint: str, start: int, through: int) -> list[Event]:
+    """The changes of these revisions, of which the last must have some."""
+    found: list[Event] = []
+    for events in watched(endpoint, start, PATIENCE):
+        found += events
+        if revision(events[-1]) >= through:
+            break
+    return [event for event in found if revision(event) <= through]
+
+
+class Load:
+    """Clients that write, and one that watches."""
+
+    def __init__(self, endpoints: list[str], seed: int) -> None:
+        self.endpoints = endpoints
+        self.stopped = threading.Event()
+        self.lock = threading.Lock()
+        # Per write: when it was acknowledged, its revision, key and value.
+        self.written: list[tuple[float, int, str, str]] = []
+        self.refused: dict[str, int] = {}
+        self.seen: list[Event] = []
+        first = int(post(endpoints[0], "kv/range", {"key": b64(b"a")})["header"]["revision"]) + 1
+        self.first = first
+        threads = [threading.Thread(target=self.write, args=(n, random.Random(seed + n)), daemon=True) for n in range(4)]
+        self.threads = [*threads, threading.Thread(target=self.watch, daemon=True)]
+        for thread in self.threads:
+            thread.start()
+
+    def write(self, client: int, draw: random.Random) -> None:
+        at = client
+        while not self.stopped.is_set():
+            try:
+                self.write_one(self.endpoints[at % len(self.endpoints)], client, draw)
+            except (OSError, RuntimeError, ValueError) as error:
+                with self.lock:
+                    text = str(error)[:80]
+                    self.refused[text] = self.refused.get(text, 0) + 1
+                at += 1
+                time.sleep(0.01)
+
+    def write_one(self, endpoint: str, client: int, draw: random.Random) -> None:
+        """The first change is a put with a value that nobody else writes."""
+        key, value = b64(f"load/{client}/{draw.randrange(200)}".encode()), b64(draw.randbytes(draw.randrange(8, 200)))
+        put: dict[str, object] = {"key": key, "value": value}
+        kind = draw.random()
+        if kind < 0.1:
+            put["lease"] = post(endpoint, "lease/grant", {"TTL": draw.choice([2, 3, 1000])})["ID"]
+        if kind < 0.7:
+            answer = post(endpoint, "kv/put", put)
+        else:
+            other = b64(f"load/{client}/other{draw.randrange(200)}".encode())
+            delete = {"key": b64(f"load/{client}/1".encode()), "range_end": b64(f"load/{client}/2".encode())}
+            operations = [{"request_put": {**put, "key": other}}]
+            operations += [{"request_delete_range": delete}] if kind < 0.8 else [{"request_put": put}]
+            answer = post(endpoint, "kv/txn", {"success": operations})
+            key = other
+        with self.lock:
+            self.written.append((time.monotonic(), int(answer["header"]["revision"]), key, value))
+
+    def watch(self) -> None:
+        """Goes on from the last whole revision, at another member each time."""
+        at = 0
+        while True:
+            at += 1
+            start = revision(self.seen[-1]) + 1 if self.seen else self.first
+            try:
+                for events in watched(self.endpoints[at % len(self.endpoints)], start, 5):
+                    self.seen += events
+            except (OSError, ValueError):
+                time.sleep(0.01)
+
+    def stop(self) -> None:
+        self.stopped.set()
+        for thread in self.threads[:-1]:
+            thread.join()
+
+    def longest_pause(self) -> float:
+        times = sorted(time for time, *_ in self.written)
+        return max(after - before for before, after in zip(times, times[1:]))
+
+    def pause_after(self, last: int) -> float:
+        """From the last write of the old cluster, whose last revision this is, to the first of the new one."""
+        old = [time for time, revision, *_ in self.written if revision <= last]
+        new = [time for time, revision, *_ in self.written if revision > last]
+        return min(new) - max(old)
+
+
+class Etcdctl:
+    """`etcdctl watch`, which insists on a leader: told that there is none, it ends."""
+
+    def __init__(self, endpoints: list[str], start: int, path: str) -> None:
+        self.path = path
+        command = [program("ETCDCTL", "etcdctl"), "--endpoints", ",".join(endpoints), "watch", "--prefix", "", f"--rev={start}", "-w", "json"]
+        with open(path, "w") as output:
+            self.process = subprocess.Popen(command, stdout=output, stderr=output, env={**os.environ, "ETCDCTL_API": "3"})
+
+    def check(self, expected: int, last: int) -> list[str]:
+        """It must see so many changes, up to a revision."""
+        deadline = time.monotonic() + PATIENCE
+        seen: list[int] = []
+        while (not seen or seen[-1] < last) and self.process.poll() is None and time.monotonic() < deadline:
+            time.sleep(0.05)
+            lines = [line for line in open(self.path) if line.endswith("}\n")]
+            seen = [event["kv"]["mod_revision"] for line in lines for event in json.loads(line).get("Events") or []]
+        self.process.kill()
+        self.process.wait()
+        count = len([revision for revision in seen if revision <= last])
+        if count == expected:
+            return []
+        return [f"etcdctl watch: it has seen {count} changes of {expected}: {open(self.path).read()[-300:]}"]
+
+
+class New:
+    """The new members, each of which follows the old cluster."""
+
+    def __init__(self, quorate: str, old: Cluster, count: int, scratch: str) -> None:
+        self.quorate, self.old, self.scratch = quorate, old, scratch
+        self.peers = [(f"m{k}", Place.local(f"{scratch}/m{k}")) for k in range(count)]
+        if old.tls:
+            for _, place in self.peers:
+                place.use_tls()
+        self.endpoints = [place.client_url for _, place in self.peers]
+        # How the old cluster is asked.
+        self.options: list[str] = []
+        # Seconds for a copy.
+        self.patience = PATIENCE
+        self.logs = [f"{scratch}/m{k}.log" for k in range(count)]
+        self.members: list[Member] = []
+        self.terminals: list[int] = []
+
+    def start(self, source: str | None = None, count: int | None = None, faults: tuple[str, ...] = ()) -> None:
+        """Starts members until `count` or all run, each with a terminal of its own. `source` is used in place of the old cluster's addresses."""
+        for (name, place), log in list(zip(self.peers, self.logs))[len(self.members) : count]:
+            flags = member_flags(name, place, self.peers) + (self.old.tls_flags(name, place) if self.old.tls else [])
+            terminal, stdin = pty.openpty()
+            self.terminals.append(terminal)
+            command = [self.quorate, "migrate", "--from", source or ",".join(self.old.endpoints), *self.options, "--", *flags]
+            # The checks must not find the messages of an earlier run.
+            Path(log).unlink(missing_ok=True)
+            self.members.append(Member(name, place, command, log, stdin=stdin, start_new_session=True, preexec_fn=take_terminal))
+            self.members[-1].judge.explain(*faults)
+            self.members[-1].start()
+            os.close(stdin)
+
+    def wait_for(self, text: str) -> None:
+        for member in self.members:
+            member.wait_until(f"the message {text!r}", lambda: text in member.log_text(), self.patience)
+
+    def end(self) -> None:
+        for member, terminal in zip(self.members, self.terminals):
+            member.kill()
+            os.close(terminal)
+        self.members, self.terminals = [], []
+
+
+def take_terminal() -> None:
+    fcntl.ioctl(0, termios.TIOCSCTTY, 0)
+
+
+class Gate:
+    """Passes connections on to a member of etcd. What comes while writes are paused waits until the gate is opened."""
+
+    def __init__(self, target: str) -> None:
+        self.target = target
+        self.listener = socket.create_server(("127.0.0.1", free_port()))
+        self.endpoint = f"http://127.0.0.1:{self.listener.getsockname()[1]}"
+        self.held, self.opened = threading.Event(), threading.Event()
+        threading.Thread(target=self.accept, daemon=True).start()
+
+    def accept(self) -> None:
+        while True:
+            client, _ = self.listener.accept()
+            threading.Thread(target=self.serve, args=(client,), daemon=True).start()
+
+    def serve(self, client: socket.socket) -> None:
+        if post(self.target, "maintenance/alarm", {}).get("alarms") and not self.opened.is_set():
+            self.held.set()
+            self.opened.wait()
+        member = socket.create_connection(("127.0.0.1", int(self.target.rsplit(":", 1)[1])))
+        threading.Thread(target=pump, args=(client, member), daemon=True).start()
+        pump(member, client)
+
+
+class CompactingGate(Gate):
+    """Compacts etcd just before the first request to pause writes reaches it."""
+
+    # An AlarmRequest that activates CORRUPT for some member.
+    PAUSE = re.compile(rb"\x08\x01\x10[\x80-\xff]{4,9}[\x00-\x7f]\x18\x02")
+
+    def serve(self, client: socket.socket) -> None:
+        member = socket.create_connection(("127.0.0.1", int(self.target.rsplit(":", 1)[1])))
+        threading.Thread(target=pump, args=(member, client), daemon=True).start()
+        with contextlib.suppress(OSError):
+            while data := client.recv(1 << 16):
+                if self.PAUSE.search(data) and not self.held.is_set():
+                    self.held.set()
+                    latest = post(self.target, "kv/put", {"key": b64(b"a")})["header"]["revision"]
+                    post(self.target, "kv/compaction", {"revision": latest})
+                member.sendall(data)
+            member.shutdown(socket.SHUT_WR)
+
+
+def pump(source: socket.socket, target: socket.socket) -> None:
+    try:
+        while data := source.recv(1 << 16):
+            target.sendall(data)
+        target.shutdown(socket.SHUT_WR)
+    except OSError:
+        # The other side has gone.
+        source.close()
+
+
+def leases(endpoint: str) -> dict[str, str]:
+    """Those that do not end while this runs."""
+    ids = [lease["ID"] for lease in post(endpoint, "lease/leases", {}).get("leases", [])]
+    answers = {lease: post(endpoint, "lease/timetolive", {"ID": lease}) for lease in ids}
+    return {lease: answer["grantedTTL"] for lease, answer in answers.items() if int(answer.get("grantedTTL", 0)) > 100}
+
+
+def state(endpoint: str, last: int) -> dict[str, object]:
+    """What must be the same on both, although the new cluster has gone on."""
+    found: dict[str, object] = {f"keys at {at}": keys_at(endpoint, at) for at in [last, last - 1, last - 3]}
+    found["user"] = post(endpoint, "auth/user/get", {"name": "ann"})["roles"]
+    found["role"] = post(endpoint, "auth/role/get", {"role": "reader"})["perm"]
+    return found
+
+
+def check_state(old: str, new: str, last: int) -> list[str]:
+    failures = compare("the last state", state(old, last), state(new, last))
+    copied = leases(new)
+    return failures + [f"leases: {lease} is missing" for lease in leases(old).items() if lease not in copied.items()]
+
+
+def check_history(old: str, new: str, load: Load, etcdctl: Etcdctl, last: int) -> list[str]:
+    """Compares all changes since the load began."""
+    failures = []
+    end = int(post(new, "kv/put", {"key": b64(b"end"), "value": ""})["header"]["revision"])
+    now = history(new, load.first, end)
+    before = history(old, load.first, last)
+    copied = [event for event in now if revision(event) <= last]
+    print(f"{len(before)} changes before the switch, {len(now) - len(copied)} after it", flush=True)
+    if before != copied:
+        failures.append("history: the changes before the switch differ")
+    puts = {(revision(event), event["kv"]["key"], event["kv"].get("value", "")) for event in now}
+    lost = [write for write in load.written if write[1:] not in puts]
+    if lost:
+        failures.append(f"writes: {len(lost)} of {len(load.written)} acknowledged writes are lost, the first is {lost[0]}")
+    deadline = time.monotonic() + PATIENCE
+    while (not load.seen or revision(load.seen[-1]) < end) and time.monotonic() < deadline:
+        time.sleep(0.05)
+    seen = [event for event in load.seen if revision(event) <= end]
+    if seen != now:
+        failures.append(f"watch: it has seen {len(seen)} changes, and there are {len(now)}")
+    return failures + etcdctl.check(len(now), end)
+
+
+def change_many(endpoint: str) -> None:
+    """Makes two revisions of 300 changes each: a deletion, and the end of a lease. Another lease is granted again, for a longer time."""
+    known, ttl = max(leases(endpoint).items(), key=lambda lease: int(lease[1]))
+    post(endpoint, "lease/revoke", {"ID": known})
+    post(endpoint, "lease/grant", {"ID": known, "TTL": int(ttl) + 1})
+    # It must outlast the six transactions on a busy machine.
+    lease = post(endpoint, "lease/grant", {"TTL": 10})["ID"]
+    for name, more in [("deleted", {}), ("leased", {"lease": lease})]:
+        for part in range(3):
+            keys = [b64(f"many/{name}/{part}/{n}".encode()) for n in range(100)]
+            post(endpoint, "kv/txn", {"success": [{"request_put": {"key": key, **more}} for key in keys]})
+    post(endpoint, "kv/deleterange", {"key": b64(b"many/deleted/"), "range_end": b64(b"many/deleted0")})
+    deadline = time.monotonic() + PATIENCE
+    while int(post(endpoint, "kv/range", {"key": b64(b"many/"), "range_end": b64(b"many0")}).get("count", 0)) > 0:
+        if time.monotonic() > deadline:
+            raise RuntimeError("a lease does not end")
+        time.sleep(0.05)
+
+
+def takes_writes(endpoint: str) -> bool:
+    try:
+        post(endpoint, "kv/put", {"key": b64(b"late"), "value": ""})
+        return True
+    except RuntimeError as error:
+        print(f"the old cluster answers: {error}")
+        return False
+
+
+def move(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """Moves while clients write, and compares everything."""
+    failures: list[str] = []
+    new.start()
+    for endpoint in new.endpoints:
+        old.wait_until_healthy(endpoint)
+    load = Load(new.endpoints, args.seed)
+    etcdctl = Etcdctl(new.endpoints, load.first, f"{new.scratch}/etcdctl")
+    new.wait_for("Ready")
+    change_many(old.endpoints[0])
+    time.sleep(args.seconds)
+    new.members[0].signal(signal.SIGUSR1)
+    new.wait_for("Switched over")
+    time.sleep(args.seconds)
+    load.stop()
+    last = int(post(old.endpoints[1], "kv/range", {"key": b64(b"a")})["header"]["revision"])
+    if max(write[1] for write in load.written) <= last:
+        failures.append("switch: nothing was written after it")
+        return failures
+    paused = f"a pause of {load.pause_after(last):.3f} s at the switch, the longest {load.longest_pause():.3f} s"
+    print(f"{len(load.written)} writes, {paused}; refused: {load.refused}", flush=True)
+    failures += check_history(old.endpoints[0], new.endpoints[0], load, etcdctl, last)
+    failures += check_state(old.endpoints[1], new.endpoints[-1], last)
+    if takes_writes(old.endpoints[2]):
+        failures.append("old cluster: it still takes writes")
+    return failures
+
+
+def alone(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """Asks for a switch where the other new members are missing."""
+    new.logs = new.logs[:1]
+    new.start()
+    new.wait_for("To switch over")
+    new.members[0].signal(signal.SIGUSR1)
+    new.wait_for("Not switched over. New members ready: 1 of 3; a switchover requires 2")
+    return [] if takes_writes(old.endpoints[0]) else ["alone: the old cluster takes no writes"]
+
+
+def late_founder(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """One founder copies before a compaction that removes changes of the compacted revision, and one after it."""
+    post(old.endpoints[0], "kv/put", {"key": b64(b"y")})
+    compacted = post(old.endpoints[0], "kv/txn", put_and_delete())["header"]["revision"]
+    # Every member has this revision when the copy begins.
+    for endpoint in old.endpoints:
+        post(endpoint, "kv/put", {"key": b64(b"a")})
+    new.start(count=1)
+    new.wait_for("Ready")
+    post(old.endpoints[0], "kv/compaction", {"revision": compacted, "physical": True})
+    new.start()
+    new.wait_for("To switch over")
+    new.members[0].signal(signal.SIGUSR1)
+    new.wait_for("Switched over")
+    for endpoint in new.endpoints:
+        old.wait_until_healthy(endpoint)
+    early, late = ({"hash": post(endpoint, "maintenance/hashkv", {})["hash"]} for endpoint in new.endpoints)
+    return compare("a late founder", early, late)
+
+
+def late_compaction(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """A single new member does not copy a compaction while writes are paused."""
+    gate = CompactingGate(old.endpoints[0])
+    new.start(gate.endpoint)
+    new.wait_for("To switch over")
+    new.members[0].signal(signal.SIGUSR1)
+    new.wait_for("Switched over")
+    if "after a new compaction is copied.\nThe source cluster accepts writes again" not in Path(new.logs[0]).read_text():
+        return [f"a late compaction: writes were not resumed (compacted: {gate.held.is_set()})"]
+    old.wait_until_healthy(new.endpoints[0])
+    theirs, ours = ({"compacted": post(endpoint, "maintenance/hashkv", {}).get("compact_revision")} for endpoint in (old.endpoints[0], new.endpoints[0]))
+    return compare("a late compaction", theirs, ours)
+
+
+def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """Ends a new member at bad moments, moves without one of the old ones, and goes back."""
+    failures: list[str] = []
+    for number in [signal.SIGTERM, signal.SIGKILL]:
+        gate = Gate(old.endpoints[0])
+        new.start(gate.endpoint)
+        new.wait_for("Ready")
+        new.members[0].signal(signal.SIGUSR1)
+        if not gate.held.wait(PATIENCE):
+            raise RuntimeError("writes are not paused")
+        new.members[0].judge.explain("aborted-migration")
+        new.members[0].signal(number)
+        gate.opened.set()
+        new.members[0].wait_for_end(PATIENCE)
+        if takes_writes(old.endpoints[1]) != (number == signal.SIGTERM):
+            failures.append(f"end: after {number.name} the old cluster is not as it should be")
+        new.end()
+
+    # This finds writes paused by the process that was killed. Enter counts only when the copy is ready.
+    new.start()
+    os.write(new.terminals[0], b"\n")
+    new.wait_for("Ready")
+    change_many(old.endpoints[1])
+    if "Switched over" in open(new.logs[0]).read() or not takes_writes(old.endpoints[1]):
+        failures.append("enter: it counts before the copy is ready")
+    old.members[0].signal(signal.SIGSTOP)
+    os.write(new.terminals[0], b"\n")
+    new.wait_for("Switched over")
+    print(open(new.logs[0]).read().split("Switched over")[1].splitlines()[0])
+    old.members[0].signal(signal.SIGCONT)
+    old.wait_until_healthy(new.endpoints[0])
+    last = int(post(old.endpoints[1], "kv/range", {"key": b64(b"a")})["header"]["revision"])
+    failures += compare("a frozen member", {"keys": keys_at(old.endpoints[1], last)}, {"keys": keys_at(new.endpoints[0], last)})
+    new.end()
+
+    subprocess.run([args.quorate, "alarm", "disarm", "--endpoints", old.endpoints[1]], check=True, capture_output=True)
+    if not takes_writes(old.endpoints[1]):
+        failures.append("way back: the old cluster takes no writes")
+    new.start(faults=("refused-start",))
+    code = new.members[0].wait_for_end(PATIENCE)
+    if code != 1 or "earlier switch" not in open(new.logs[0]).read():
+        failures.append(f"second run: it has used the old copy, or ended with code {code}")
+    new.end()
+    # As after a crash just before the directory was complete.
+    open(f"{new.scratch}/m0/quorate-unfinished", "w").close()
+    new.start()
+    new.wait_for("Ready")
+    return failures
+
+
+def secured(args: argparse.Namespace) -> list[str]:
+    """Moves a cluster that has certificates and users."""
+    with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd], tls=True) as old:
+        files = [word for name, file in [("cacert", "ca.crt"), ("cert", "node.crt"), ("key", "node.key")] for word in (f"--{name}", f"{old.dir}/{file}")]
+
+        def ask(endpoint: str, *words: str) -> str:
+            command = [args.quorate, *words, "--endpoints", endpoint, *files]
+            return subprocess.run(command, check=True, capture_output=True, text=True, env=old.env).stdout
+
+        for n in range(20):
+            ask(old.endpoints[0], "put", f"k{n}", str(n))
+        for words in ["user add root:secret", "role add reader", "role grant-permission reader read k1", "user add ann:word", "user grant-role ann reader", "auth enable"]:
+            ask(old.endpoints[0], *words.split())
+        new = New(args.quorate, old, 1, scratch)
+        new.options = [*files, "--user", "root:secret"]
+        try:
+            new.start()
+            new.wait_for("Ready")
+            ask(old.endpoints[1], "put", "late", "1", "--user", "root:secret")
+            new.members[0].signal(signal.SIGUSR1)
+            new.wait_for("Switched over")
+            everything = ["get", "--prefix", "", "-o", "json", "--user", "root:secret"]
+            keys = [json.loads(ask(endpoint, *everything))["kvs"] for endpoint in (old.endpoints[0], new.endpoints[0])]
+            failures = compare("with certificates and users", {"keys": keys[0]}, {"keys": keys[1]})
+            if len(keys[1]) != 21 or "1" not in ask(new.endpoints[0], "get", "k1", "--user", "ann:word"):
+                failures.append("with certificates and users: something is missing")
+        except BaseException:
+            print(open(new.logs[0]).read()[-3000:])
+            raise
+        finally:
+            new.end()
+    return failures
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("quorate")
+    parser.add_argument("etcd")
+    parser.add_argument("--keys", type=int, default=1000)
+    parser.add_argument("--seconds", type=float, default=3, help="of load before the switch, and after it")
+    parser.add_argument("--members", type=int, choices=[1, 3], default=3)
+    parser.add_argument("--seed", type=int, default=random.randrange(2**32))
+    args = parser.parse_args()
+    print(f"seed {args.seed}")
+    began = time.monotonic()
+    args.quorate, args.etcd = os.path.abspath(args.quorate), os.path.abspath(args.etcd)
+    failures: list[str] = []
+    for check, count in [(move, args.members), (alone, 3), (late_founder, 2), (late_compaction, 1), (go_back, 1)]:
+        with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd]) as old:
+            fill(old.endpoints[0], random.Random(args.seed), args.keys)
+            new = New(args.quorate, old, count, scratch)
+            new.patience += args.keys // 1000
+            try:
+                failures += check(args, old, new)
+            except BaseException:
+                for log in new.logs:
+                    print(open(log).read()[-3000:])
+                raise
+            finally:
+                new.end()
+    failures += secured(args)
+    print("\n".join(failures))
+    print(f"{time.monotonic() - began:.0f} s")
+    print(f"{17 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
+    raise SystemExit(1 if failures else 0)
+
+
+if __name__ == "__main__":
+    main()

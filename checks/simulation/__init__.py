@@ -1,0 +1,1 @@
+"""Checks that one seed determines: simulators, the model checker and thread schedules."""
