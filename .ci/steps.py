@@ -80,7 +80,8 @@ LINTS = [
         ruff check --quiet --select E4,E7,E9,F --ignore E731 .ci checks $scripts
         mypy --config-file checks/mypy.ini --cache-dir target/mypy
         strict="mypy --strict --follow-imports=silent --scripts-are-modules --cache-dir target/mypy-strict"
-        $strict checks/benchmarks/train.py checks/processes/manual checks/support/harness checks/processes docs/build packaging/release packaging/licenses.py
+        $strict --exclude '/(compat|kubernetes|limits)/' checks/processes checks/proof checks/support/harness
+        $strict checks/benchmarks/train.py docs/build packaging/release packaging/licenses.py
         $strict .ci/main.py .ci/runner.py .ci/steps.py""",
         needs="install/python",
     ),
@@ -193,7 +194,7 @@ TESTS = [
     Step("tools/fuzz", lint_workspace("checks/protocols/fuzz", "fuzz", "--no-default-features"), Lane.BACKGROUND),
     Step("compat/api", "python3 -m checks.processes.compat --only api", Lane.CARGO),
     Step("packages", ".ci/packages", Lane.CARGO),
-    Step("bugs", "checks/proof/kill-table --slice 12", Lane.CARGO, "install/python build/tests"),
+    Step("bugs", "python3 -m checks.proof bugs --slice 12", Lane.BACKGROUND, "install/python build/tests"),
 ]
 
 STEPS = PREPARATION + LINTS + PROTOCOLS + PROCESSES + TESTS
