@@ -32,7 +32,7 @@ def failed_assertion(build: Build, patch: Patch, test: str) -> str:
     if broken.passed or patch.name not in broken.switches:
         raise Failed(f"{test} {'passes' if broken.passed else 'does not reach the bug'}")
     panic = re.search(r"panicked at ([^\n]+?):\d+:\d+:\n([^\n]*)", broken.output)
-    if not panic or ACCIDENT.search(panic[2]):
+    if broken.status != 101 or not panic or ACCIDENT.search(panic[2]):
         raise Failed(f"{test} fails without an assertion:\n{broken.output[-2000:]}")
     intact = build.run_test(test)
     if not intact.passed:
@@ -53,11 +53,14 @@ def searches(patch: Patch) -> Iterator[str]:
 def violation(build: Build, patch: Patch) -> str:
     package = f"quorate-{patch.checker}"
     for arguments in searches(patch):
-        done = run([str(SCRATCH / "debug" / package), *arguments.split()], build.directories[package], patch.name, 3600)
+        command = [str(SCRATCH / "debug" / package), *arguments.split()]
+        done = run(command, build.directories[package], patch.name, 3600)
         if done.status != 0:
             found = re.search(r"^(seed \d+ FAILED|# ).*", done.output, re.M)
-            if not found or patch.name not in done.switches:
+            if not found or ACCIDENT.search(found[0]) or patch.name not in done.switches:
                 raise Failed(f"{package} {arguments} fails for another reason:\n{done.output[-2000:]}")
+            if run(command, build.directories[package], "", 3600).status != 0:
+                raise Failed(f"{package} {arguments} also fails without the bug")
             return found[0]
     raise Failed(f"{package} finds nothing")
 

@@ -43,4 +43,8 @@ def read_patches() -> list[Patch]:
     patches = [Patch(ROOT / name) for name in source_files("checks/*/bugs/*.patch", "checks/*/broken/*.patch")]
     if len({patch.name for patch in patches}) != len(patches):
         raise Failed("two patches have the same number")
+    if missing := {f"{number:02}" for number in range(1, 52)} - {patch.name for patch in patches}:
+        raise Failed(f"there is no patch for the historical bugs {', '.join(sorted(missing))}")
+    if not {"sim", "model"} <= {patch.checker for patch in patches}:
+        raise Failed("the patches of the simulator or the model are missing")
     return patches

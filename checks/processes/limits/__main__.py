@@ -106,6 +106,8 @@ def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
     peak = member.take_peak_mib()
     faults = {
         "over the limit": peak > arguments.limit_mib,
+        # Listing the fault above does not permit any peak.
+        f"a peak of {peak} MiB": peak > 2 * arguments.limit_mib,
         f"small requests failed: {puts['errors']} {reads['errors']}": puts["failed"] or reads["failed"],
         f"the largest response had {clients.largest} bytes": clients.largest < load.expected,
     }

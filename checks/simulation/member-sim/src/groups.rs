@@ -114,7 +114,11 @@ async fn scenario(fleet: &Fleet<'_>, case: Case, backups: &[Backup]) -> Result<V
     }
     let mut remedies = Vec::new();
     for (group, backup) in GROUPS.into_iter().zip(backups) {
-        remedies.extend(fleet.repair(group, backup).await?);
+        match fleet.repair(group, backup).await {
+            Ok(used) => remedies.extend(used),
+            // Lost data comes first, so that a known lack of advice cannot hide it.
+            Err(problem) => return fleet.check().await.and(Err(problem)),
+        }
     }
     fleet.check().await?;
     // Only lost data, or an operation that was interrupted, may leave work for the operator.

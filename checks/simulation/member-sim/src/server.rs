@@ -135,7 +135,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
 /// Lets the operator work until the cluster is healthy.
 async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
     let (mut remedies, mut tried) = (Vec::new(), Vec::new());
-    loop {
+    let outcome = loop {
         let mut health = cluster.wait_until_healthy(&cluster.members, SETTLING).await;
         cluster.scrub().await;
         health = health.and(cluster.wait_until_healthy(&cluster.members, SETTLING / 2).await);
@@ -144,7 +144,7 @@ async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
             return cluster.check_end(true).await.map(|()| remedies);
         };
         if remedies.len() == MAX_REMEDIES {
-            return Err(format!("{problem}, even after {remedies:x?}"));
+            break Err(format!("{problem}, even after {remedies:x?}"));
         }
         match cluster.intervene(&mut tried).await {
             // A member that has only just bootstrapped is intact, but has nothing to recover.
@@ -153,11 +153,11 @@ async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
                     .newest_intact()
                     .is_some_and(|machine| !machine.volume.markers().is_empty()) =>
             {
-                return Err("the members ask for a backup, although one of them has usable data".into());
+                break Err("the members ask for a backup, although one of them has usable data".into());
             }
             Some(Remedy::RestoreBackup) => {
                 remedies.push(Remedy::RestoreBackup);
-                return cluster.check_end(false).await.map(|()| remedies);
+                break Ok(remedies);
             }
             Some(remedy) => remedies.push(remedy),
             // The scrub may have started a repair.
@@ -166,10 +166,12 @@ async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
                 .await
                 .is_ok() => {}
             None => {
-                return Err(format!(
+                break Err(format!(
                     "{problem}, and no member names a remedy (tried: {remedies:x?})"
                 ));
             }
         }
-    }
+    };
+    // Lost data comes first, so that a known lack of advice cannot hide it.
+    cluster.check_end(false).await.and(outcome)
 }

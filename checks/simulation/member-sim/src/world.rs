@@ -134,7 +134,7 @@ impl World {
         let (hash, log) = world.journal.take();
         // A member restarts optional tasks after a panic, and reports others as the reason for its end.
         let panic = log.iter().find(|line| line.contains("panic"));
-        let result = result.and_then(|value| panic.map_or(Ok(value), |line| Err(line.clone())));
+        let result = panic.map_or(result, |line| Err(line.clone()));
         let excuses = lock(&world.excuses).clone();
         Run {
             result,
