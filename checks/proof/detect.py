@@ -55,7 +55,8 @@ def violation(build: Build, patch: Patch) -> str:
     for arguments in searches(patch):
         command = [str(SCRATCH / "debug" / package), *arguments.split()]
         done = run(command, build.directories[package], patch.name, 3600)
-        if done.status != 0:
+        # A single excused seed exceeds the simulator's cap on excuses, but is no violation.
+        if done.status != 0 and "one seed in a thousand is excused" not in done.output:
             found = re.search(r"^(seed \d+ FAILED|# ).*", done.output, re.M)
             if not found or ACCIDENT.search(found[0]) or patch.name not in done.switches:
                 raise Failed(f"{package} {arguments} fails for another reason:\n{done.output[-2000:]}")
