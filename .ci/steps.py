@@ -41,7 +41,7 @@ def check(name: str, command: str, needs: str = "", programs: str = "", lane: La
 
 
 def lint_workspace(directory: str, target: str, options: str = "--all-targets") -> str:
-    return f"""cargo fmt --all --check --manifest-path {directory}/Cargo.toml
+    return f"""(cd {directory} && cargo fmt --check)
         cargo clippy --locked --manifest-path {directory}/Cargo.toml --target-dir target/{target} {options} -- -D warnings"""
 
 
