@@ -40,7 +40,7 @@ fn all_pages_with_rust_code_are_doctests() {
         }
         with_rust += 1;
         assert!(
-            included.contains(&format!("\"../../../{name}\")]")),
+            included.contains(&format!("../../../{name}\")]")),
             "{name} has Rust in it, and is no doctest"
         );
         let skipped = rust.iter().find(|language| language.contains("ignore"));

@@ -119,7 +119,7 @@ async fn a_leader_that_applies_slowly_keeps_leading() {
     let before = leader.status();
     let answers = propose_slow(leader, 600, SLOW / 2);
     let last = Index(before.last_log.index.get() + 600);
-    status_when(leader, |now| now.commit >= last).await;
+    within(leader.wait_for(|now| now.commit >= last)).await;
     let mut positions = BTreeSet::new();
     while leader.status().applied < last {
         heartbeat_round(leader).await;
