@@ -435,6 +435,7 @@ async fn a_certificate_from_a_system_ca_must_be_valid_for_a_members_address() {
     // An inquiry for the membership.
     common::add_member("n2", &peers[2], &first.url()).await;
     let mut third = start(2, "joiner.example", 3, "existing");
+    third.explain("unreachable-cluster");
     logs(&first, "joiner.example").await;
     says(&first.log_text(), &[WHY]);
     third.kill();
