@@ -36,6 +36,7 @@ def parse_arguments() -> argparse.Namespace:
     mutate = commands.add_parser("mutants", help="run mutants against the tests that `coverage` has recorded")
     mutate.add_argument("names", nargs="*", default=["*"], help="such as 'crates/wal/*' (default: all)")
     mutate.add_argument("--sample", type=positive, metavar="N", help="N of them at random")
+    mutate.add_argument("--budget", type=positive, default=30, metavar="SECONDS", help="the tests' CPU time for one mutant")
     for command in (coverage, mutate):
         command.add_argument("--jobs", type=positive, default=os.cpu_count())
     return parser.parse_args()
@@ -57,7 +58,7 @@ def main() -> bool:
         return True
     if options.command == "mutants":
         names = matching(build.mutants, options.names)
-        return mutants.score(build, random.Random(seed).sample(names, min(options.sample, len(names))) if options.sample else names, options.jobs)
+        return mutants.score(build, random.Random(seed).sample(names, min(options.sample, len(names))) if options.sample else names, options.budget, options.jobs)
     for patch in patches:
         for test in patch.header("Killed-by") + patch.header("Also-killed-by"):
             detect.require_test(build, patch, test)

@@ -1,7 +1,8 @@
-"""Records which mutants each test reaches, and runs a mutant against only those tests, the fastest first."""
+"""Records which mutants each test reaches, and runs a mutant against only those tests, the most promising first."""
 
 import json
 import re
+from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
 from typing import TypedDict
 
@@ -24,7 +25,7 @@ def read_coverage(build: Build) -> list[Record]:
     if not COVERAGE.exists() or not COVERAGE.read_text().startswith(first):
         COVERAGE.write_text(first)
     records = {record["test"]: record for record in map(json.loads, COVERAGE.read_text().splitlines()[1:])}
-    return sorted(records.values(), key=lambda record: record["cpu_seconds"])
+    return list(records.values())
 
 
 def measure(build: Build, programs: list[str], pattern: str, cpu_limit: int, jobs: int) -> None:
@@ -52,28 +53,39 @@ def measure(build: Build, programs: list[str], pattern: str, cpu_limit: int, job
     print(f"{len(passed)} tests cover {len(reached.intersection(outcomes))} of {len(outcomes)} outcomes of conditions")
 
 
-def killer(build: Build, name: str, records: list[Record]) -> str | None:
+def candidates(name: str, records: list[Record], popularity: Counter[str]) -> list[Record]:
+    """The tests that reach a mutant. A test comes early if it is fast and reaches parts of the same file that few others do."""
+    file = name.partition(":")[0]
+
+    def promise(record: Record) -> float:
+        return sum(1 / popularity[other] for other in record["switches"] if other.startswith(file)) / (record["cpu_seconds"] + 0.02)
+
+    return sorted((record for record in records if name in record["switches"]), key=promise, reverse=True)
+
+
+def is_killed(build: Build, name: str, records: list[Record], budget: float) -> bool:
+    """Nearly all tests reach some mutants. One that outlasts the budget of CPU time counts as a survivor."""
+    tried = 0
     for record in records:
-        test, cpu_limit = record["test"], int(5 + 5 * record["cpu_seconds"])
-        # A flaky test must not count, so it has to fail twice and pass in between.
-        if all(build.run_test(test, on, cpu_limit).passed == (not on) for on in (name, "", name)):
-            return test
-    return None
+        if record["cpu_seconds"] <= budget:
+            budget, tried = budget - record["cpu_seconds"], tried + 1
+            test, cpu_limit = record["test"], int(5 + 5 * record["cpu_seconds"])
+            # A flaky test must not count, so it has to fail twice and pass in between.
+            if all(build.run_test(test, on, cpu_limit).passed == (not on) for on in (name, "", name)):
+                print(f"{name} killed by {test}", flush=True)
+                return True
+    print(f"{name} SURVIVED {tried} of {len(records)} tests: {build.mutants[name]:.100}", flush=True)
+    return False
 
 
-def score(build: Build, names: list[str], jobs: int) -> bool:
+def score(build: Build, names: list[str], budget: int, jobs: int) -> bool:
     records = [record for record in read_coverage(build) if record["passed"]]
     if not records:
         raise Failed("run `coverage` first")
-    reaching = {name: [record for record in records if name in record["switches"]] for name in names}
+    popularity = Counter(name for record in records for name in record["switches"])
+    reaching = {name: candidates(name, records, popularity) for name in names}
     build.compile(program_of(record["test"]) for name in names for record in reaching[name])
-
-    def is_killed(name: str) -> bool:
-        test = killer(build, name, reaching[name])
-        print(f"{name} killed by {test}" if test else f"{name} SURVIVED {len(reaching[name])} tests: {build.mutants[name]:.100}", flush=True)
-        return test is not None
-
     with ThreadPoolExecutor(jobs) as pool:
-        killed = sum(pool.map(is_killed, names))
+        killed = sum(pool.map(lambda name: is_killed(build, name, reaching[name], budget), names))
     print(f"{killed} of {len(names)} killed; there are {len(build.mutants)} mutants")
     return killed == len(names)
