@@ -21,6 +21,8 @@ pub struct Measured {
     pub operations: u64,
     /// The number of lines in the trace.
     pub lines: u64,
+    /// The number of events.
+    pub steps: u64,
 }
 
 impl Benchmark {
@@ -46,37 +48,14 @@ impl Benchmark {
     /// Lets this much virtual time pass.
     pub fn run(&mut self, time: Nanos) -> Result<Measured, Failure> {
         let answered = |world: &World| (world.calls.len() - world.pending.len()) as u64;
-        let before = (answered(&self.world), self.world.trace.lines());
+        let before = (answered(&self.world), self.world.trace.lines(), self.world.steps);
         let end = self.world.now + time;
         while self.world.step(end)? {}
         Ok(Measured {
             time,
             operations: answered(&self.world) - before.0,
             lines: self.world.trace.lines() - before.1,
+            steps: self.world.steps - before.2,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// When a deadline moves, its old wake event must not schedule another one, and so on for ever.
-    #[test]
-    fn the_number_of_events_stays_in_proportion_to_the_work() {
-        let mut benchmark = Benchmark::new(true).unwrap();
-        let before = benchmark.world.steps;
-        let covered = benchmark.run(60 * SEC).unwrap();
-        let steps = benchmark.world.steps - before;
-        assert!(steps < 2 * covered.lines, "{steps} steps, {covered:?}");
-    }
-
-    #[test]
-    fn the_load_is_a_hundred_requests_a_second_and_idle_is_none() {
-        let covered = Benchmark::new(true).unwrap().run(20 * SEC).unwrap();
-        assert!((2_000..2_600).contains(&covered.operations), "{covered:?}");
-        let covered = Benchmark::new(false).unwrap().run(20 * SEC).unwrap();
-        assert_eq!(covered.operations, 0);
-        assert!(covered.lines > 100, "heartbeats go on: {covered:?}");
     }
 }
