@@ -46,6 +46,12 @@ pub fn spawn_blocking_on<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
     runtime: &Runtime,
 ) -> JoinHandle<T> {
+    spawn_boxed(Box::new(work), runtime)
+}
+
+/// Tokio compiles much code for each type of task, so all closures with the same result share one.
+#[track_caller]
+fn spawn_boxed<T: Send + 'static>(work: Box<dyn FnOnce() -> T + Send>, runtime: &Runtime) -> JoinHandle<T> {
     #[cfg(feature = "simulation")]
     if crate::is_simulated() {
         return spawn(async {

@@ -40,7 +40,7 @@ impl MachineDisk {
     /// Called once the machine is open. `None` if repair is off. `path` gives a file's path, for errors.
     pub(crate) fn setup(
         &self,
-        path: impl Fn(&str) -> PathBuf,
+        path: &dyn Fn(&str) -> PathBuf,
         limit: RepairLimit,
     ) -> Result<Option<RepairSetup>, StartError> {
         let request = std::mem::replace(

@@ -220,7 +220,7 @@ impl<S: StateMachine> Host<S> {
             MachineDisk::new(disk.clone(), limit.count > 0 && boot.has_other_voter(label.id()));
         let machine = (self.open)(group, machine_disk.clone());
         let machine = machine.map_err(|error| Fatal::Machine(format!("cannot open it: {error}")))?;
-        let setup = machine_disk.setup(|name| self.config.data_dir.join(disk.full(name)), limit);
+        let setup = machine_disk.setup(&|name| self.config.data_dir.join(disk.full(name)), limit);
         if let Some(setup) = setup.map_err(|error| Fatal::Node(error.to_string()))? {
             boot.enable_repair(setup);
         }

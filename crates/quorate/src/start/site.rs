@@ -136,7 +136,7 @@ impl Site {
         let (disk, tuning) = (self.disk.clone(), self.tuning);
         let opened = blocking(move || {
             let opened = { machine_disk }
-                .setup(|name| config.data_dir.join(name), limit)
+                .setup(&|name| config.data_dir.join(name), limit)
                 .and_then(|setup| {
                     setup.into_iter().for_each(|setup| stored.enable_repair(setup));
                     open_node(&config, tuning, &disk, stored, machine)
