@@ -3,6 +3,7 @@
 
 mod node;
 mod quorums;
+mod witness;
 
 use crate::common::{append, heartbeat};
 use node::{N1, N2, N3, Node, one_of_three};
