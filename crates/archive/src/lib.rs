@@ -62,3 +62,6 @@ pub use writer::{Limits, Writer};
 
 /// A time in milliseconds since 1970.
 pub type Millis = u64;
+
+#[cfg(test)]
+mod tests;

@@ -160,4 +160,12 @@ mod tests {
             assert_eq!(oldest(&dates), Some(6), "{dates:?}");
         }
     }
+
+    #[test]
+    fn a_snapshot_after_the_latest_date_does_not_count_as_old() {
+        assert_eq!(
+            oldest_needed(&[1000, 1300, 1050, 1200, 1300], 100),
+            Some((1100, 0))
+        );
+    }
 }
