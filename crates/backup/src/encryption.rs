@@ -301,4 +301,4 @@ pub(crate) fn max_encrypted_size(content: u64) -> u64 {
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -250,3 +250,6 @@ async fn write_key(
         .succeeded
         .then_some(version))
 }
+
+#[cfg(test)]
+mod tests;

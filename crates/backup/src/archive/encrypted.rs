@@ -216,3 +216,6 @@ impl Archive {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -2,14 +2,14 @@ use quorate_testkit::TempDir;
 
 use super::*;
 
-fn read(text: &str) -> Result<Keys, KeyFileError> {
+pub(crate) fn read(text: &str) -> Result<Keys, KeyFileError> {
     let dir = TempDir::new();
     std::fs::write(dir.0.join("key"), text).unwrap();
     Keys::read(&dir.0.join("key"))
 }
 
 #[allow(deprecated, reason = "age-keygen still makes these by default")]
-fn classic() -> String {
+pub(crate) fn classic() -> String {
     x25519::Identity::generate()
         .to_string()
         .expose_secret()
@@ -127,5 +127,45 @@ fn the_header_and_the_size_give_the_size_of_the_content() {
         let object = encrypted(&keys, &vec![0; size as usize]);
         assert_eq!(keys.content_size("a", &object, object.len() as u64), Ok(size));
         assert!(object.len() as u64 <= max_encrypted_size(size));
+    }
+}
+
+#[test]
+fn an_error_names_the_key_file_unless_its_name_is_a_key() {
+    let dir = TempDir::new();
+    let is_named = |name: &str| {
+        Keys::read(&dir.0.join(name))
+            .unwrap_err()
+            .to_string()
+            .contains(name)
+    };
+    assert!(is_named("missing.txt") && !is_named(&classic()));
+}
+
+#[test]
+fn a_malformed_key_id_is_not_reported_as_a_missing_key() {
+    let key = classic();
+    let mut writer = Key::parse(&key).unwrap();
+    writer.id.push('x');
+    let object = encrypted(&Keys([writer].into()), b"x");
+    assert_eq!(
+        decrypted(&read(&key).unwrap(), "a", &object),
+        Err(Rejection::Modified)
+    );
+}
+
+#[test]
+fn a_failed_read_is_not_reported_as_a_modification() {
+    struct Failing;
+    impl Read for Failing {
+        fn read(&mut self, _: &mut [u8]) -> io::Result<usize> {
+            Err(ErrorKind::TimedOut.into())
+        }
+    }
+    let keys = read(&classic()).unwrap();
+    let object = encrypted(&keys, &[0; MAX_HEADER_BYTES as usize]);
+    for length in [10, object.len() - 1] {
+        let result = keys.decrypt(None, &mut object[..length].chain(Failing), &mut io::sink());
+        assert!(matches!(result, Err(DecryptError::Io(_))), "{result:?}");
     }
 }

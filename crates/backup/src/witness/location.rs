@@ -129,4 +129,13 @@ mod tests {
             assert_eq!(error(url), LocationError::Characters, "{url}");
         }
     }
+
+    #[test]
+    fn an_object_has_no_port_no_brackets_and_a_limited_length() {
+        for url in ["s3://b:1/x", "s3://b=/x", "s3://b+/x", "s3://[b]/x", "s3://b/[x]"] {
+            assert_eq!(url.parse::<Location>(), Err(LocationError::Form), "{url}");
+        }
+        let is_valid = |length: usize| format!("{:x<length$}", "s3://b/").parse::<Location>().is_ok();
+        assert!(is_valid(1024) && !is_valid(1025));
+    }
 }
