@@ -369,3 +369,29 @@ impl Wal {
         u32::try_from(length).map_or(Ok(false), |length| self.lengthen_spare(length))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::disk::MemDisk;
+
+    use super::*;
+    use crate::Options;
+
+    #[test]
+    fn a_group_that_exceeds_a_batch_is_not_rewritten_even_if_it_is_overdue() {
+        let options = Options {
+            segment_bytes: 4096,
+            ..Options::new(1)
+        };
+        let mut wal = Wal::open(MemDisk::default().shared(), options, &mut |_| ()).unwrap();
+        wal.set_budget(0);
+        let may_rewrite = |bytes| {
+            wal.may_rewrite(&Rewrite {
+                group: GROUP_0,
+                entries: 1,
+                bytes,
+            })
+        };
+        assert!(may_rewrite(1 << 30) && !may_rewrite((1 << 30) + 1));
+    }
+}

@@ -248,3 +248,55 @@ impl ScrubStep {
         Ok(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::io;
+    use std::sync::Arc;
+
+    use quorate_base::DiskFile;
+    use quorate_testkit::disk::MemDisk;
+
+    use super::*;
+    use crate::{Options, Record};
+
+    /// A file that is intact only in the cache.
+    #[derive(Debug)]
+    struct Cached(Arc<dyn DiskFile>);
+
+    impl DiskFile for Cached {
+        fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
+            self.0.write_at(offset, &vec![0x5a; len as usize])
+        }
+        fn len(&self) -> io::Result<u64> {
+            self.0.len()
+        }
+        fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+            self.0.read_at(offset, buf)
+        }
+        fn write_at(&self, _: u64, _: &[u8]) -> io::Result<()> {
+            unreachable!()
+        }
+        fn sync(&self) -> io::Result<()> {
+            unreachable!()
+        }
+        fn set_len(&self, _: u64) -> io::Result<()> {
+            unreachable!()
+        }
+    }
+
+    #[test]
+    fn frames_are_read_from_the_medium_and_unused_space_from_the_cache() {
+        let options = Options {
+            segment_bytes: 32 << 10,
+            ..Options::new(1)
+        };
+        let mut wal = Wal::open(MemDisk::default().shared(), options, &mut |_| ()).unwrap();
+        wal.append(&[vec![Record::State("vote".into())]]).unwrap();
+        let frames = wal.scrub(ScrubPosition::default()).run(0).next.unwrap();
+        let unused = wal.scrub(frames).run(0).next.unwrap();
+        wal.active.file = Arc::new(Cached(wal.active.file.clone()));
+        assert!(wal.scrub(unused).run(0).finding.is_none());
+        assert!(wal.scrub(frames).run(0).finding.is_some());
+    }
+}

@@ -498,3 +498,142 @@ fn a_scrub_verifies_every_sector_of_a_frame_with_several_footers() {
         flip(&disk, &name, at);
     }
 }
+
+const FIRST: &str = "wal-0000000000000001";
+const SECOND: &str = "wal-0000000000000002";
+
+/// One segment with a frame of two sectors for each entry, and a spare.
+fn with_entries(count: u64) -> (MemDisk, Wal) {
+    let (disk, wal, _) = written(&Vec::from_iter(
+        (1..=count).map(|index| vec![entry(index, vec![1; 200])]),
+    ));
+    (disk, wal)
+}
+
+#[test]
+fn a_repair_ends_when_the_damaged_file_is_gone() {
+    for name in [FIRST, SECOND] {
+        let (disk, mut wal) = with_entries(1);
+        flip(&disk, name, 0);
+        let damage = scrub(&mut wal, 1 << 20).0.remove(0);
+        // No new spare is made.
+        wal.leave_room(true).unwrap();
+        maintain_all(&mut wal).unwrap();
+        assert_eq!(wal.finish_repair(), None);
+        if name == FIRST {
+            wal.append(&[vec![mark(1, b"checkpoint")]]).unwrap();
+        } else {
+            wal.leave_room(false).unwrap();
+        }
+        maintain_all(&mut wal).unwrap();
+        assert_eq!(wal.finish_repair(), Some(damage));
+    }
+}
+
+#[test]
+fn a_damaged_segment_is_not_left_without_a_spare_without_a_frame_or_in_a_shared_log() {
+    let leaves = |(disk, mut wal): (MemDisk, Wal), damaged: &[&str]| {
+        damaged.iter().for_each(|name| flip(&disk, name, 0));
+        assert_eq!(scrub(&mut wal, 1 << 20).0.len(), damaged.len());
+        wal.leave_room(true).unwrap();
+        let before = disk.files();
+        maintain_all(&mut wal).unwrap();
+        disk.files() != before
+    };
+    assert!(leaves(with_entries(1), &[FIRST]));
+    assert!(!leaves(with_entries(1), &[FIRST, SECOND]));
+    assert!(!leaves(with_entries(0), &[FIRST]));
+    let (disk, mut wal) = with_entries(1);
+    let (group, label) = (GroupId(7), Bytes::new());
+    wal.append_groups(&[GroupOp::Create { group, label }]).unwrap();
+    assert!(!leaves((disk, wal), &[FIRST]));
+}
+
+#[test]
+fn the_last_unreadable_entry_is_reported_and_not_read_again_until_it_is_replaced() {
+    let read = |wal: &mut Wal, index| wal.read_or_repair(Index(index), Index(index), 1).unwrap();
+    for order in [[1, 2], [2, 1]] {
+        let (disk, mut wal) = with_entries(2);
+        for (name, range) in frames(&disk) {
+            flip(&disk, &name, range.start + 150);
+        }
+        assert_eq!(order.map(|index| read(&mut wal, index)), [None, None]);
+        assert_eq!(wal.repair().unwrap().unreadable, Some(Index(2)));
+        let looks = disk.looks();
+        assert_eq!((read(&mut wal, 2), disk.looks()), (None, looks));
+        wal.append(&[vec![truncate(1), entry(2, "new")]]).unwrap();
+        assert_eq!(read(&mut wal, 2).unwrap(), ["new"]);
+    }
+}
+
+/// Where a pass is after the first `sectors` of the log.
+fn position_after(wal: &Wal, sectors: usize) -> ScrubPosition {
+    wal.scrub(ScrubPosition::default())
+        .run((sectors * SECTOR) as u64)
+        .next
+        .unwrap()
+}
+
+#[test]
+fn a_pass_begins_anew_at_the_position_of_another_log() {
+    let disk = MemDisk::default();
+    let options = quorate_wal::Options {
+        identity: 0,
+        ..options(SMALL)
+    };
+    let wal = Wal::open(disk.shared(), options, &mut |_| ()).unwrap();
+    let foreign = position_after(&with_entries(1).1, 3);
+    assert_eq!(wal.scrub(foreign).run(0).next, Some(position_after(&wal, 1)));
+}
+
+#[test]
+fn a_pass_continues_in_an_older_copy_of_the_log() {
+    let position = position_after(&with_entries(3).1, 5);
+    for count in [1, 2] {
+        let scrubbed = with_entries(count).1.scrub(position).run(1 << 20);
+        assert!(
+            scrubbed.finding.is_none() && scrubbed.bytes == 3 * SECTOR as u64,
+            "{scrubbed:?}"
+        );
+    }
+}
+
+#[test]
+fn a_pass_repeats_nothing_if_the_spare_that_it_has_reached_is_gone() {
+    let (disk, wal) = with_entries(1);
+    let at_spare = wal.scrub(position_after(&wal, 3)).run(1 << 20).next.unwrap();
+    disk.remove(SECOND).unwrap();
+    let scrubbed = open(&disk, SMALL).unwrap().0.scrub(at_spare).run(1 << 20);
+    assert_eq!(scrubbed.bytes, 0);
+}
+
+#[test]
+fn frames_that_are_appended_behind_a_pass_are_left_to_the_next() {
+    let (_, mut wal) = with_entries(1);
+    let saved: [u64; 4] = position_after(&wal, 3).into();
+    let overtaken = wal.scrub(saved.into());
+    wal.append(&[vec![entry(2, "two")]]).unwrap();
+    assert_eq!(wal.confirm(overtaken.run(1 << 20).finding.unwrap()), None);
+    let rest = wal.scrub(saved.into()).run(1 << 20);
+    assert!(
+        rest.finding.is_none() && rest.bytes == 3 * SECTOR as u64,
+        "{rest:?}"
+    );
+}
+
+#[test]
+fn a_scrub_finds_a_longer_file_and_a_longer_frame_despite_valid_checksums() {
+    let longer_file = [&with_entries(1).0.files()[FIRST][..], &[0]].concat();
+    let longer_frame = written(&[vec![entry(1, vec![1; 600])]]).0.files()[FIRST].clone();
+    for (content, offset) in [(longer_file, 0), (longer_frame, SECTOR as u64)] {
+        let (disk, mut wal) = with_entries(1);
+        disk.open(FIRST, false).unwrap().write_at(0, &content).unwrap();
+        assert_eq!(scrub(&mut wal, 1 << 20).0[0].offset, offset);
+    }
+}
+
+#[test]
+fn a_scrub_step_ends_before_a_frame_that_exceeds_its_limit() {
+    let (_, wal) = with_entries(2);
+    assert_eq!(position_after(&wal, 4), position_after(&wal, 3));
+}
