@@ -226,4 +226,40 @@ mod tests {
         assert!(!may_delete(Displaced::State(DamageKind::Diverged)));
         assert!(may_delete(Displaced::State(DamageKind::Corrupt)));
     }
+
+    #[test]
+    fn an_equal_term_or_a_shared_entry_alone_proves_nothing() {
+        let unfinalized = history(0, &[(1, 1, 10, 0)]);
+        assert!(!deletes(Content::EndUnknown, &unfinalized, &unfinalized));
+        // The log was rolled back, but the history shows that the member had committed entries of a fork.
+        let own = history(9, &[(1, 1, 10, 11), (2, 11, 20, 22)]);
+        let cluster = history(9, &[(1, 1, 10, 11), (2, 11, 20, 33)]);
+        assert!(!deletes(ends_at(1, 4), &own, &cluster));
+    }
+
+    #[test]
+    fn a_mark_ends_a_complete_log_unless_later_entries_remain() {
+        let end = |marked, verdict| {
+            let (mut end, origin) = (LogEnd::default(), crate::stored::Origin::Compacted);
+            let (index, body) = (Index(5), entry::encode_noop(LogId::new(2, 5)));
+            end.visit(&Item::Record(Record::Entry { index, body }));
+            end.visit(&Item::Record(Record::Truncate { after: Index(4) }));
+            let (last, config) = (LogId::new(2, marked), Default::default());
+            let meta = quorate_raft::SnapMeta { last, config };
+            end.visit(&Item::Record(LogStart { origin, meta }.record()));
+            end.finish(&verdict).map(|last| last.index.0)
+        };
+        assert_eq!(
+            [3, 4, 9].map(|marked| end(marked, Ok(()))),
+            [None, Some(4), Some(9)]
+        );
+        // Damage that no item has shown may be anywhere.
+        let unseen = quorate_wal::Damage {
+            file: String::new(),
+            offset: 0,
+            index: None,
+            why: String::new(),
+        };
+        assert_eq!(end(9, Err(OpenError::Damaged(unseen))), None);
+    }
 }

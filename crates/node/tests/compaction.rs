@@ -1,10 +1,10 @@
 //! The log never gives up an entry that the state machine has not made durable (S12), whatever asks it to. A
 //! checkpoint counts as giving up, since a start drops the entries before it if they are damaged.
 
-use quorate_base::{Damage, DamageKind, Disk, Index};
+use quorate_base::{Damage, DamageKind, Disk, Index, NodeId};
 use quorate_node::repair::{Ledger, RepairLimit, RepairSetup};
 use quorate_node::stored::checkpoint_mark;
-use quorate_node::{Event, Node, NodeConfig, Space};
+use quorate_node::{Boot, Event, Node, NodeConfig, Space};
 use quorate_testkit::disk::MemDisk;
 use quorate_wal::{Options, Record, Repair, Wal};
 
@@ -174,7 +174,7 @@ fn a_checkpoint_names_the_last_durable_entry() {
 #[test]
 fn a_damaged_state_machine_covers_nothing() {
     for pressure in Pressure::all() {
-        let mut member = Member::new(false, LAST, |_| {});
+        let mut member = Member::new(false, LAST - 1, |_| {});
         let (now, damage) = (
             member.cluster.now,
             Damage::new(DamageKind::Corrupt, "a block is corrupt"),
@@ -211,4 +211,58 @@ fn retained_entries_stay_in_the_log_up_to_their_own_limit() {
         let base = cluster.node(1).raft().log().base().last.index;
         assert_eq!(base <= Index(3), fits, "the log starts after {base}");
     }
+}
+
+#[test]
+fn a_checkpoint_is_written_only_if_it_is_new_fits_and_all_releases_can_read_it() {
+    let writes = |member: &mut Member| {
+        let now = member.cluster.now;
+        member.node().record_checkpoint(now);
+        member.node().take_effects().log.len()
+    };
+    assert_eq!(
+        writes(&mut Member::new(false, 2, |config| config.features = 4)),
+        0
+    );
+    let mut member = Member::new(false, 2, |config| config.features = 5);
+    assert_eq!([writes(&mut member), writes(&mut member)], [1, 0]);
+
+    // A full disk drops the durable entries at once, so this one becomes durable before it is reported as applied.
+    let mut member = Member::new(false, LAST, |_| {});
+    member.press(Pressure::Space(Space::Low));
+    member
+        .cluster
+        .step(member.id, Event::MachineDurable(Index(LAST + 1)));
+    member.cluster.write(member.id, "x");
+    assert_eq!(writes(&mut member), 0);
+}
+
+#[test]
+fn an_unreadable_entry_is_dropped_once_it_is_durable_even_if_a_reader_needs_it() {
+    let mut member = Member::new(false, 2, |_| {});
+    let retention = quorate_base::LogRetention::new(Index::ZERO, 1 << 20);
+    member.node().set_log_retention(Some(retention));
+    for (index, given_up) in [(3, 0), (1, 1), (2, 2), (1, 2), (LAST, 2)] {
+        let (through, unreadable) = (LAST, Some(index));
+        member.press(Pressure::Damage { through, unreadable });
+        assert_eq!(member.given_up(), given_up, "entry {index}");
+    }
+}
+
+#[test]
+fn the_log_is_left_alone_before_the_first_step() {
+    let Member { mut cluster, id } = Member::new(false, LAST, |_| {});
+    let (host, mut boot) = (cluster.host(id), Boot::new());
+    host.log
+        .records()
+        .into_iter()
+        .for_each(|record| boot.record(record));
+    let config = NodeConfig::new(NodeId(id), 1, 1);
+    let (mut node, _) = boot
+        .finish(config, None, host.saved.applied, Index(LAST))
+        .unwrap();
+    node.record_checkpoint(1);
+    node.repair_log(1, &repair(LAST, Some(1)));
+    node.step(1, Event::Wake);
+    assert!(node.take_effects().log.is_empty());
 }

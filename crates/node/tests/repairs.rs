@@ -1,5 +1,11 @@
 //! Repairs of the state machine on whole nodes, one step at a time.
 
+mod audit;
+mod script;
+mod source;
+mod stopped;
+mod target;
+
 use quorate_base::{Damage, DamageKind, LogId, NodeId};
 use quorate_node::handshake::FEATURE_LEVEL;
 use quorate_node::repair::{Ledger, RepairEvent, RepairLimit, RepairOp, RepairPhase, RepairSetup};

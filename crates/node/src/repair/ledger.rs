@@ -180,4 +180,26 @@ mod tests {
         assert!(ledger.admit(160, limit));
         assert_eq!(ledger.recent(160, limit), 2);
     }
+
+    #[test]
+    fn a_new_repair_drops_those_before_the_period() {
+        let mut ledger = Ledger::default();
+        for now in [100, 101, 160] {
+            ledger.open(damage());
+            assert!(ledger.admit(now, RepairLimit::new(3, 60)));
+        }
+        assert_eq!(ledger.history, [101, 160]);
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_opened_is_not_taken_for_a_missing_one() {
+        let disk = quorate_testkit::disk::MemDisk::default();
+        assert_eq!(Ledger::load(&disk).unwrap(), Ledger::default());
+        Ledger::default().save(&disk).unwrap();
+        disk.fail_look_at(0, ErrorKind::PermissionDenied);
+        assert_eq!(
+            Ledger::load(&disk).unwrap_err().kind(),
+            ErrorKind::PermissionDenied
+        );
+    }
 }

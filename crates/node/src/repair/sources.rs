@@ -213,4 +213,13 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn an_origin_is_unknown_only_after_copies_of_different_states() {
+        let mut sources = Sources::default();
+        for (from, origin) in [(1, 1), (1, 1), (2, 0), (2, 0)] {
+            sources.copy(NodeId(from), NodeId(3));
+            assert_eq!(sources.of(NodeId(3)), Some(NodeId(origin)));
+        }
+    }
 }

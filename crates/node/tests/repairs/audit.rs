@@ -1,0 +1,137 @@
+//! A comparison of all states, at the member that asks for it.
+
+use quorate_base::{DamageKind, NodeId};
+use quorate_node::repair::Absence::{Damaged, Elsewhere, Silent, Unsupported};
+use quorate_node::repair::RepairMessage::{self, Compare, Confirmed, Disputed, Outvoted, Poll, Release};
+use quorate_node::repair::{Absence, RepairOp};
+use quorate_node::{About, Event, Node};
+use quorate_raft::{Change, Promote};
+
+use super::script::{Script, T, inspect, ready};
+
+/// Begins a comparison, for which the leader chooses entry 2.
+fn comparing(mut member: Script) -> Script {
+    member.call(Node::compare_states);
+    member.receive(2, inspect(1, member.round, 2));
+    member
+}
+
+/// The members that the finished comparison has left out.
+fn missing(member: &Script) -> Vec<(u64, Absence)> {
+    let [RepairOp::Audited(Some(audit))] = &member.ops[..] else {
+        panic!("{:?}", member.ops);
+    };
+    audit.missing.iter().map(|(id, why)| (id.0, *why)).collect()
+}
+
+#[test]
+fn each_member_that_was_compared_learns_its_result() {
+    // The results of members 2 to 5, by their initials.
+    for (reports, results, absent) in [
+        ("7777", "cccc", &[][..]),
+        ("787e", "coc-", &[(5, Elsewhere)]),
+        ("788u", "ddd-", &[(5, Damaged)]),
+        ("7idu", "----", &[(3, Elsewhere), (4, Damaged), (5, Damaged)]),
+    ] {
+        let mut member = comparing(Script::new(5));
+        member.digest(Some(7));
+        let (round, mut expected) = (member.round, Vec::new());
+        for (id, result) in (2..).zip(results.chars()) {
+            match result {
+                'c' => expected.push((id, Confirmed(round))),
+                'o' => expected.push((id, Outvoted(round))),
+                'd' => expected.push((id, Disputed(round))),
+                _ => {}
+            }
+            expected.push((id, Release(round)));
+        }
+        assert_eq!(member.reports(reports), expected, "{reports}");
+        assert_eq!(missing(&member), absent, "{reports}");
+        assert_eq!(member.cluster.open_views(), 0);
+    }
+}
+
+#[test]
+fn members_that_cannot_report_are_not_awaited() {
+    let mut member = Script::with(5, None, |config| config.features = 4);
+    member.meet(3, 5);
+    member.meet(4, 4);
+    member.step(Event::LinkDown(NodeId(5)));
+    let mut member = comparing(member);
+    member.digest(Some(7));
+    member.reports("77");
+    assert_eq!(missing(&member), [(4, Unsupported), (5, Silent)]);
+}
+
+#[test]
+fn the_leader_is_asked_in_a_way_that_its_release_understands() {
+    for (level, request) in [(5, Compare as fn(_) -> _), (6, RepairMessage::Audit)] {
+        let mut member = Script::new(3);
+        member.meet(2, level);
+        member.call(Node::compare_states);
+        assert_eq!(member.sent(), [(2, request(member.round))]);
+        assert_eq!(member.views.len(), usize::from(level == 5));
+    }
+    // A leader understands itself, whatever level it announces. Only the new request reaches learners.
+    let mut leader = Script::with(3, None, |config| config.features = 5);
+    leader.lead();
+    let (id, promote, about) = (NodeId(4), Promote::Never, About::default().encode());
+    leader
+        .cluster
+        .change(1, &[Change::AddLearner { id, promote, about }], false);
+    leader.cluster.settle();
+    leader.call(Node::compare_states);
+    assert_eq!(
+        leader.sent(),
+        [2, 3, 4].map(|id| (id, inspect(1, leader.round, 4)))
+    );
+}
+
+#[test]
+fn a_digest_stays_valid_while_a_silent_member_is_polled_for_five_timeouts() {
+    let mut member = comparing(Script::new(3));
+    member.digest(Some(7));
+    member.reports("7-");
+    member.reports("i-");
+    member.receive(3, RepairMessage::Report(member.round + 1, ready(2, 7)));
+    let polls = [2, 3].map(|id| (id, Poll(member.round)));
+    assert_eq!(member.pass(5 * T - 1), polls.repeat(9));
+    member.pass(1);
+    assert_eq!(missing(&member), [(3, Silent)]);
+}
+
+#[test]
+fn a_working_member_gets_four_times_as_long_as_this_one_and_at_least_15_timeouts() {
+    for (own, wait) in [(1, 15), (6, 24)] {
+        let mut member = comparing(Script::new(3));
+        member.pass(own * T);
+        member.reports("7w");
+        member.digest(Some(7));
+        for _ in 0..wait {
+            member.reports("7w");
+            assert!(member.ops.is_empty());
+            member.pass(T);
+        }
+        assert_eq!(missing(&member), [(3, Silent)]);
+    }
+}
+
+#[test]
+fn a_member_without_its_own_digest_has_no_result() {
+    let has_none = |member: &Script| matches!(member.ops[..], [RepairOp::Audited(None), ..]);
+    let mut member = comparing(Script::new(3));
+    member.digest(None);
+    assert!(has_none(&member), "the digest fails");
+
+    let mut member = Script::new(3);
+    member.call(Node::compare_states);
+    member.pass(T);
+    assert!(has_none(&member), "the leader names no entry");
+
+    let mut member = comparing(Script::new(3));
+    member.damage(DamageKind::Corrupt);
+    assert!(has_none(&member), "a repair begins");
+    member.ops.clear();
+    member.call(Node::compare_states);
+    assert!(has_none(&member), "a repair is in progress");
+}

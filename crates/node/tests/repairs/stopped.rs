@@ -1,0 +1,137 @@
+//! The rest of a node while its state machine is damaged.
+
+use quorate_base::DamageKind::{Corrupt, Diverged, Missing};
+use quorate_base::{Damage, Index, NodeId};
+use quorate_node::history::Provenance;
+use quorate_node::repair::{RepairEvent, RepairMessage};
+use quorate_node::{Event, Failure, Node, PeerMessage, Reason, Space};
+use quorate_raft::{Body, Message, Priority};
+
+use super::script::{Script, T, entry, inspect};
+use super::setup;
+use crate::common::snapshots::{one_behind, small};
+use crate::common::{Cluster, Outcome, noop_after};
+
+fn assert_refuses_requests(cluster: &mut Cluster) {
+    for token in [cluster.propose(1, "x"), cluster.read(1, true)] {
+        assert_eq!(
+            cluster.outcome(token),
+            Outcome::Failed(Failure::NotDone(Reason::Busy))
+        );
+    }
+}
+
+fn last_sent(member: &Script) -> Body {
+    match member.frames.try_iter().last() {
+        Some(PeerMessage::Raft(Message { body, .. })) => body,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn damage(node: &mut Node, now: u64) {
+    node.machine_damaged(now, Damage::new(Corrupt, "injected"));
+}
+
+#[test]
+fn a_damaged_member_serves_nothing_and_keeps_an_intact_state() {
+    for (kind, is_intact) in [(Corrupt, false), (Missing, false), (Diverged, true)] {
+        let mut member = Script::new(3).damaged(kind);
+        assert_refuses_requests(&mut member.cluster);
+        assert_eq!(member.provenance.is_disputed, is_intact);
+        assert_eq!(member.node().keeps_damaged_state(), is_intact);
+    }
+}
+
+#[test]
+fn a_sole_voter_cannot_repair_and_stays_suspended_when_it_is_polled() {
+    let mut cluster = Cluster::new(1, |_| {});
+    cluster.host(1).repair = Some(setup());
+    cluster.host(1).provenance = Some(Provenance::default());
+    cluster.start(1);
+    let node = cluster.host(1).node.as_mut().unwrap();
+    assert!(!node.can_repair());
+    node.step_repair(1, RepairEvent::Claimed(NodeId(2)));
+    node.update_history(1);
+    node.step_repair(1, RepairEvent::Message(NodeId(2), RepairMessage::Poll(1)));
+    assert_refuses_requests(&mut cluster);
+}
+
+#[test]
+fn a_damaged_member_avoids_leading() {
+    let priority = |member: &mut Script| {
+        let (commit, round) = Default::default();
+        member.raft(2, Body::Heartbeat { commit, round });
+        match last_sent(member) {
+            Body::HeartbeatResponse { priority, .. } => priority,
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut member = Script::new(3);
+    for (avoids, expected) in [(true, Priority::Low), (false, Priority::Normal)] {
+        member.step(Event::AvoidLeading(avoids));
+        assert_eq!(priority(&mut member), expected);
+    }
+    assert_eq!(priority(&mut member.damaged(Corrupt)), Priority::Low);
+
+    let mut leader = Script::new(3);
+    leader.lead();
+    assert_eq!(last_sent(&leader.damaged(Corrupt)), Body::TimeoutNow);
+}
+
+#[test]
+fn damage_closes_the_open_views_and_cancels_the_requested_ones() {
+    let mut member = Script::new(3);
+    member.receive(2, inspect(3, 1, 2));
+    member.digest(Some(7));
+    member.call(|node, now| {
+        node.step_repair(now, RepairEvent::Message(NodeId(2), inspect(2, 1, 2)));
+        damage(node, now);
+    });
+    assert_eq!((member.cluster.open_views(), member.views.len()), (0, 0));
+}
+
+#[test]
+fn a_damaged_leader_opens_no_snapshot_for_a_follower() {
+    let (mut cluster, behind, leader) = one_behind(small);
+    cluster.crash(6 - behind - leader);
+    cluster.crash(leader);
+    cluster.host(leader).repair = Some(setup());
+    cluster.host(leader).open_stalled = true;
+    cluster.start(leader);
+    let now = cluster.now;
+    damage(cluster.host(leader).node.as_mut().unwrap(), now);
+    cluster.heal();
+    assert_eq!(cluster.elect(), leader);
+    cluster.pass(T / 2);
+    assert!(!cluster.host(leader).waits_for_view());
+}
+
+#[test]
+fn a_waiting_repair_trims_the_log_only_if_it_is_too_long_or_the_disk_is_full() {
+    for (last, space, base) in [(4, Space::Ok, 0), (5, Space::Ok, 5), (4, Space::Low, 4)] {
+        let mut member = Script::with(3, Some(setup()), |config| {
+            (config.keep_entries, config.lag_bytes) = (0, 4 * noop_after(entry(1)).len() as u64);
+        });
+        member.commit(last);
+        let mut member = member.damaged(Corrupt);
+        member.step(Event::Space(space));
+        member.pass(T - 1);
+        assert_eq!(
+            member.node().status().first,
+            Index(1),
+            "followers may lack recent entries"
+        );
+        member.pass(1);
+        assert_eq!(member.node().status().first, Index(base + 1), "{last} {space:?}");
+    }
+}
+
+#[test]
+fn trimming_keeps_the_entries_after_the_snapshot_that_is_being_fetched() {
+    let mut member = Script::with(3, Some(setup()), |config| config.keep_entries = 0).damaged(Corrupt);
+    member.reports("ii");
+    member.reports("77");
+    member.commit(9);
+    member.pass(3 * T);
+    assert_eq!(member.node().status().first, Index(3));
+}
