@@ -1,6 +1,8 @@
 //! A member rebuilds its damaged state from a peer. The simulator covers the protocol; these tests cover each way
 //! of finding damage, the files, and what the application sees.
 
+mod driver;
+
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,9 +12,9 @@ use std::{fs, io};
 
 use bytes::Bytes;
 use quorate::{
-    Audit, Checkpointed, Damage, DamageKind, EventKind, Fatal, Handle, Index, LogId, NodeId, ProposeError,
-    ReadError, Reason, Repair, RepairObstacle, RepairPhase, RepairStatus, Running, StartError, State,
-    Verdict, start,
+    Audit, Builder, Checkpointed, Damage, DamageKind, EventKind, Fatal, Handle, Index, LogId, NodeId,
+    ProposeError, ReadError, Reason, Repair, RepairObstacle, RepairPhase, RepairStatus, Running, StartError,
+    State, Verdict, start,
 };
 
 use crate::common::{Nodes, TempDir, alone, breathe, commit, compact_past, fate, stop, until, within};
@@ -87,15 +89,19 @@ struct Cluster {
 }
 
 impl Cluster {
-    /// Three members whose logs are compacted.
-    async fn start(limit: u32, has_hash: bool) -> Cluster {
-        let mut cluster = Cluster {
+    fn prepare(limit: u32, has_hash: bool) -> Cluster {
+        Cluster {
             nodes: Nodes::new(),
             members: BTreeMap::new(),
             limit,
             has_hash,
             has_lossy_load: Arc::default(),
-        };
+        }
+    }
+
+    /// Three members whose logs are compacted.
+    async fn start(limit: u32, has_hash: bool) -> Cluster {
+        let mut cluster = Cluster::prepare(limit, has_hash);
         for id in 1..=3 {
             cluster.start_member(id).await.unwrap();
         }
@@ -104,6 +110,14 @@ impl Cluster {
     }
 
     async fn start_member(&mut self, member: u8) -> Result<(), StartError> {
+        self.start_adjusted(member, |builder| builder).await
+    }
+
+    async fn start_adjusted(
+        &mut self,
+        member: u8,
+        adjust: impl FnOnce(Builder) -> Builder,
+    ) -> Result<(), StartError> {
         let counter = Counter {
             member,
             has_hash: self.has_hash,
@@ -111,7 +125,7 @@ impl Cluster {
             ..Counter::default()
         };
         let builder = self.nodes.builder(member.into()).log_retention(0, 0);
-        let builder = builder.repair_limit(self.limit, Duration::from_secs(3600));
+        let builder = adjust(builder).repair_limit(self.limit, Duration::from_secs(3600));
         let started = within(builder.start(|disk| Checkpointed::open(disk, counter))).await?;
         self.members.insert(member, started);
         Ok(())

@@ -199,3 +199,6 @@ impl Worker {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,185 @@
+//! What a member serves and publishes while a repair is held up at each of its steps.
+
+use std::io::ErrorKind;
+use std::sync::atomic::AtomicUsize;
+use std::sync::{Mutex, mpsc};
+
+use quorate::{CompareError, DirDisk, GroupId};
+use quorate_testkit::{Call, hooked};
+
+use super::*;
+
+const BUSY: Result<(), ReadError> = Err(ReadError(Reason::Busy));
+
+/// Starts member 3 with a disk that calls `hook` before it syncs this file.
+async fn start_hooked(
+    cluster: &mut Cluster,
+    file: &'static str,
+    hook: impl Fn() -> io::Result<()> + Send + Sync + 'static,
+) {
+    let disk = hooked(DirDisk::open(cluster.nodes.dir(3)).unwrap(), move |name, call| {
+        if (name, call) == (file, Call::Sync) {
+            hook()
+        } else {
+            Ok(())
+        }
+    });
+    cluster
+        .start_adjusted(3, |builder| builder.disk(disk))
+        .await
+        .unwrap();
+}
+
+/// A cluster whose member 3 is down and has lost its state.
+async fn with_lost_state() -> Cluster {
+    let mut cluster = Cluster::start(3, false).await;
+    cluster.stop_member(3).await;
+    fs::remove_file(cluster.file(3, "checkpoint")).unwrap();
+    cluster
+}
+
+#[tokio::test]
+async fn a_repair_waits_for_space_for_its_ledger_and_stops_at_any_other_error() {
+    let mut cluster = with_lost_state().await;
+    start_hooked(&mut cluster, "repairs.new", || {
+        Err(ErrorKind::PermissionDenied.into())
+    })
+    .await;
+    let status = cluster.node(3).watch_repair();
+    assert!(
+        cluster
+            .failure(3)
+            .await
+            .starts_with("cannot write the file `repairs`")
+    );
+    assert_eq!(status.borrow().recent, 1);
+
+    start_hooked(&mut cluster, "repairs.new", || Err(ErrorKind::StorageFull.into())).await;
+    cluster.blocked(3, RepairObstacle::NoSpace).await;
+    let node = cluster.node(3);
+    let before = node.repair_status().current.unwrap();
+    assert_eq!(before.took, None);
+    node.report_damage(corrupt());
+    assert!(matches!(
+        within(node.compare_states()).await,
+        Err(CompareError::Unavailable(_))
+    ));
+    assert_eq!(
+        node.repair_status().current,
+        Some(before),
+        "a further report is ignored"
+    );
+    let metrics = node.metrics();
+    assert_eq!((metrics.repairs_started.get(), metrics.repairing.get()), (1, 1));
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn each_obstacle_is_one_event_and_a_repair_that_fails_has_ended() {
+    let (mut cluster, attempts) = (with_lost_state().await, AtomicUsize::new(0));
+    cluster.limit = 1;
+    start_hooked(&mut cluster, "checkpoint.new", move || {
+        match attempts.fetch_add(1, SeqCst) {
+            0 => Err(ErrorKind::StorageFull.into()),
+            _ => Ok(()),
+        }
+    })
+    .await;
+    assert!(cluster.repaired(3, 1).await.took.is_some());
+    let (mut events, status) = (cluster.node(3).events(), cluster.node(3).watch_repair());
+    cluster.node(3).report_damage(corrupt());
+    cluster.failure(3).await;
+    let failed = status.borrow().current.clone().unwrap();
+    assert!(failed.phase == RepairPhase::Failed && failed.took.is_some());
+    let mut blocked = 0;
+    while let Some(event) = within(events.recv()).await {
+        blocked += u32::from(event.kind == EventKind::RepairBlocked(RepairObstacle::NoSpace));
+    }
+    assert_eq!(blocked, 1);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn nothing_is_served_during_a_rebuild_or_while_a_report_waits_for_a_restore() {
+    for is_lost in [true, false] {
+        let mut cluster = Cluster::start(3, false).await;
+        let status = cluster.node(3).subscribe();
+        cluster.stop_member(3).await;
+        let last = status.borrow().last_log.index;
+        if is_lost {
+            fs::remove_file(cluster.file(3, "checkpoint")).unwrap();
+        } else {
+            compact_past(&[1, 2].map(|id| cluster.node(id)), last, ADD).await;
+        }
+        let (entered, mut has_entered) = tokio::sync::mpsc::unbounded_channel();
+        let (hold, held) = mpsc::channel::<()>();
+        let held = Mutex::new(held);
+        start_hooked(&mut cluster, "checkpoint.new", move || {
+            let _ = (entered.send(()), held.lock().unwrap().recv());
+            Ok(())
+        })
+        .await;
+        within(has_entered.recv()).await;
+        cluster.node(3).report_damage(corrupt());
+        assert_eq!(within(cluster.node(3).local(|_| ())).await, BUSY);
+        drop(hold);
+        cluster.repaired(3, 1).await;
+        cluster.finish().await;
+    }
+}
+
+#[tokio::test]
+async fn a_member_that_differs_from_half_of_the_voters_serves_nothing_even_before_a_repair() {
+    let mut cluster = Cluster::prepare(3, true);
+    for id in 1..=3 {
+        let with_absent_voter = |builder: Builder| builder.member(NodeId(4), Nodes::address(4));
+        cluster.start_adjusted(id, with_absent_voter).await.unwrap();
+    }
+    let node = cluster.node(3);
+    let refusal = within(async {
+        while node.local(|_| ()).await != BUSY {
+            breathe().await;
+        }
+        // Reported damage also refuses reads, a turn before its repair is published.
+        for _ in 0..3 {
+            node.raft_state().await.unwrap();
+        }
+        node.repair_status().current
+    });
+    assert_eq!(tokio::join!(refusal, commit(cluster.node(1), &[b'w', 3])).0, None);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_comparison_that_is_requested_during_another_one_follows_it() {
+    let cluster = Cluster::start(3, false).await;
+    let compare = || cluster.compare_until(1, |audit| audit.missing.is_empty());
+    let (first, second) = tokio::join!(compare(), async {
+        within(cluster.node(1).raft_state()).await.unwrap();
+        compare().await
+    });
+    assert_eq!(
+        (first.verdict, second.verdict),
+        (Verdict::Consistent, Verdict::Consistent)
+    );
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn one_of_many_groups_refuses_a_comparison() {
+    let dir = TempDir::new();
+    let open = |_, disk| Checkpointed::open(disk, Counter::default());
+    let (host, running) = within(Builder::from(alone(dir.path())).start_groups(open))
+        .await
+        .unwrap();
+    within(async {
+        while host.create(GroupId(1), [NodeId(1)]).await.is_err() {
+            breathe().await;
+        }
+        let replica = host.wait_for(GroupId(1)).await.unwrap();
+        assert_eq!(replica.compare_states().await, Err(CompareError::ManyGroups));
+        host.shutdown().await;
+        running.await.unwrap();
+    })
+    .await;
+}
