@@ -1,5 +1,11 @@
 //! The steps with which a group's leader follows its placement.
 
+mod group;
+mod leaders;
+mod moves;
+#[path = "witness/mod.rs"]
+mod witness;
+
 use std::sync::Arc;
 
 use quorate_base::{GroupId, Index, NodeId};
@@ -49,5 +55,5 @@ fn a_recovery_keeps_the_other_survivors_until_its_source_has_applied_the_log() {
     cluster.unstall(source);
     cluster.settle();
     hosted.end_turn(now, cluster.host(source).node.as_mut().unwrap());
-    assert!(matches!(hosted.take_command(), Some(Command::Renew { .. })));
+    assert!(matches!(hosted.take_command(), Some(Command::Renew { replicas, .. }) if replicas == hosts[1..]));
 }
