@@ -36,3 +36,4 @@ mod tls;
 mod transport;
 mod typed;
 mod upgrades;
+mod witness;

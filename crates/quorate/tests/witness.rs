@@ -1,0 +1,281 @@
+//! The test of a new witness store, and the witness's events. `quorate-node` tests when the store is used.
+
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::Duration;
+
+use bytes::Bytes;
+use quorate::WitnessEvent::{Added, InUse, Outdated, Removed, Unusable, Usable};
+use quorate::{
+    Builder, Config, EventKind, Handle, MemberChange, NodeId, Promote, Running, WitnessError, WitnessEvent,
+    WitnessProblem, WitnessRequest, WitnessStatus, WitnessStore,
+};
+use quorate_node::witness::{Stored, WITNESS_LEVEL};
+
+use crate::common::{Nodes, PATIENCE, Sum, add, change_until_done, commit, config, stop, until, within};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Fault {
+    Fails(&'static str),
+    IgnoresVersion,
+    IgnoresExistence,
+    CachesFirstVersion,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    versions: Vec<Bytes>,
+    fault: Option<Fault>,
+}
+
+#[derive(Debug, Default)]
+struct Store(Mutex<State>);
+
+impl Store {
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap()
+    }
+
+    fn serve<T: Send + 'static>(&self, request: impl FnOnce(&mut State) -> T) -> WitnessRequest<T> {
+        let mut state = self.lock();
+        Box::pin(std::future::ready(match state.fault {
+            Some(Fault::Fails(why)) => Err(io::Error::other(why)),
+            _ => Ok(request(&mut state)),
+        }))
+    }
+}
+
+impl WitnessStore for Store {
+    fn read(&self, _: &str) -> WitnessRequest<Option<(Bytes, String)>> {
+        self.serve(|state| {
+            let version = match state.fault {
+                Some(Fault::CachesFirstVersion) => 1,
+                _ => state.versions.len(),
+            };
+            Some((
+                state.versions.get(version.checked_sub(1)?)?.clone(),
+                version.to_string(),
+            ))
+        })
+    }
+
+    fn write(&self, _: &str, expected: Option<&str>, content: Bytes) -> WitnessRequest<Option<String>> {
+        self.serve(|State { versions, fault }| {
+            let is_accepted = match expected {
+                Some(version) => {
+                    version == versions.len().to_string() || *fault == Some(Fault::IgnoresVersion)
+                }
+                None => versions.is_empty() || *fault == Some(Fault::IgnoresExistence),
+            };
+            is_accepted.then(|| {
+                versions.push(content);
+                versions.len().to_string()
+            })
+        })
+    }
+}
+
+type Member = (Handle<Sum>, Running);
+
+struct Site {
+    nodes: Nodes,
+    store: Arc<Store>,
+    founders: u64,
+    features: u32,
+    initial: Option<&'static str>,
+}
+
+impl Site {
+    fn new(founders: u64, initial: Option<&'static str>) -> Site {
+        Site {
+            nodes: Nodes::new(),
+            store: Arc::default(),
+            founders,
+            features: WITNESS_LEVEL,
+            initial,
+        }
+    }
+
+    async fn start(&self, id: u64) -> Member {
+        let members = (1..=id.max(self.founders)).map(|id| (NodeId(id), Nodes::address(id)));
+        let config = Config {
+            join: id > self.founders,
+            features: self.features,
+            timeout: PATIENCE,
+            ..config(id, &members.collect(), self.nodes.dir(id))
+        };
+        // A single voter never loses an election, and a short timeout makes it retry sooner.
+        let (heartbeat, election) = (Duration::from_millis(10), Duration::from_millis(50));
+        let config = if self.founders == 1 {
+            Config {
+                heartbeat,
+                election,
+                ..config
+            }
+        } else {
+            config
+        };
+        let mut builder = Builder::from(config)
+            .transport(Arc::new(self.nodes.network.at(Nodes::address(id))))
+            .witness_store(self.store.clone());
+        if let Some(location) = self.initial {
+            builder = builder.initial_witness(location);
+        }
+        within(builder.start(Sum::open_eager)).await.unwrap()
+    }
+
+    /// Makes the store fail, and waits until the member reports that.
+    async fn fail(&self, member: &Member, why: &'static str) {
+        self.store.lock().fault = Some(Fault::Fails(why));
+        shows(member, |it| {
+            it.problem == Some(WitnessProblem::Unreachable(why.into()))
+        })
+        .await;
+    }
+}
+
+async fn shows(member: &Member, wanted: impl Fn(WitnessStatus) -> bool) {
+    until(|| member.0.witness().is_some_and(&wanted)).await;
+}
+
+async fn change(member: &Member, change: MemberChange) {
+    within(change_until_done(
+        [member.0.clone()].into_iter(),
+        vec![change],
+        false,
+    ))
+    .await;
+}
+
+fn learner(promote: Promote) -> MemberChange {
+    let (id, member) = (NodeId(2), Nodes::address(2).into());
+    MemberChange::AddLearner { id, promote, member }
+}
+
+/// Stops the member, and returns all of its witness events.
+async fn events(member: Member) -> Vec<WitnessEvent> {
+    let (mut all, mut found) = (member.0.events(), Vec::new());
+    stop(member).await;
+    while let Some(event) = within(all.recv()).await {
+        if let EventKind::Witness(event) = event.kind {
+            found.push(event);
+        }
+    }
+    found
+}
+
+#[tokio::test]
+async fn a_store_must_honor_conditions_and_hold_nothing_but_this_clusters_record() {
+    let site = Site::new(1, None);
+    let member = site.start(1).await;
+    until(|| member.0.repair_status().history.id.is_some()).await;
+    let history = member.0.repair_status().history.id.unwrap();
+    let record = |history| vec![Bytes::from(Stored::new(history, 1).to_string())];
+    let printable = WitnessProblem::Unreachable("a  [2Jb".into());
+    for (versions, fault, expected) in [
+        (vec![], Some(Fault::Fails("a\n\x1b[2Jb")), Err(printable)),
+        (
+            vec![],
+            Some(Fault::IgnoresVersion),
+            Err(WitnessProblem::Unconditional),
+        ),
+        (
+            vec![],
+            Some(Fault::IgnoresExistence),
+            Err(WitnessProblem::Unconditional),
+        ),
+        (
+            vec![],
+            Some(Fault::CachesFirstVersion),
+            Err(WitnessProblem::RolledBack),
+        ),
+        (vec!["a backup".into()], None, Err(WitnessProblem::Foreign)),
+        (record(!history), None, Err(WitnessProblem::Foreign)),
+        (record(history), None, Ok(())),
+    ] {
+        assert_eq!(member.0.remove_witness().await, Err(WitnessError::Absent));
+        *site.store.lock() = State { versions, fault };
+        assert_eq!(
+            member.0.add_witness("here").await,
+            expected.map_err(WitnessError::Store)
+        );
+    }
+    assert_eq!(
+        member.0.add_witness("there").await,
+        Err(WitnessError::Exists("here".into()))
+    );
+    stop(member).await;
+}
+
+#[tokio::test]
+async fn nothing_is_written_before_the_upgrade_is_finalized() {
+    let mut site = Site::new(1, None);
+    site.features -= 1;
+    let member = site.start(1).await;
+    commit(&member.0, &add(1)).await;
+    assert_eq!(
+        member.0.add_witness("here").await,
+        Err(WitnessError::NotFinalized)
+    );
+    assert!(site.store.lock().versions.is_empty());
+    stop(member).await;
+}
+
+#[tokio::test]
+async fn each_condition_is_announced_once_and_a_restart_is_no_news() {
+    let site = Site::new(1, Some("here"));
+    site.store.lock().fault = Some(Fault::Fails("refused"));
+    let member = site.start(1).await;
+    site.fail(&member, "refused").await;
+    change(&member, learner(Promote::WhenCaughtUp)).await;
+    site.fail(&member, "reset").await;
+    site.store.lock().fault = None;
+    shows(&member, |it| it.is_ready).await;
+    change(&member, MemberChange::Remove(NodeId(2))).await;
+    assert_eq!(events(member).await, [Added, Unusable, InUse, Usable]);
+
+    let member = site.start(1).await;
+    shows(&member, |it| it.is_ready).await;
+    assert_eq!(events(member).await, []);
+}
+
+#[tokio::test]
+async fn only_the_leader_announces_a_replacement_which_is_not_a_recovery() {
+    let site = Site::new(1, Some("here"));
+    site.store.lock().fault = Some(Fault::Fails("refused"));
+    let leader = site.start(1).await;
+    site.fail(&leader, "refused").await;
+    change(&leader, learner(Promote::Never)).await;
+    let follower = site.start(2).await;
+    shows(&follower, |_| true).await;
+    leader.0.remove_witness().await.unwrap();
+    until(|| follower.0.witness().is_none()).await;
+    site.store.lock().fault = None;
+    leader.0.add_witness("there").await.unwrap();
+    for member in [&leader, &follower] {
+        shows(member, |it| it.is_ready).await;
+    }
+    assert_eq!(events(follower).await, []);
+    assert_eq!(events(leader).await, [Added, Unusable, Removed, Added]);
+}
+
+#[tokio::test]
+async fn a_member_that_has_missed_a_takeover_announces_once_that_it_is_outdated() {
+    let site = Site::new(2, Some("here"));
+    let (first, second) = (site.start(1).await, site.start(2).await);
+    for member in [&first, &second] {
+        shows(member, |it| it.is_ready).await;
+    }
+    stop(first).await;
+    stop(second).await;
+    // On a busy machine either member may already be covered, so the test writes the takeover itself.
+    let mut stored = Stored::decode(site.store.lock().versions.last().unwrap()).unwrap();
+    stored.record.term.0 += 1000;
+    (stored.record.cover.term, stored.record.cover.members) = (stored.record.term, [NodeId(1)].into());
+    site.store.lock().versions.push(stored.to_string().into());
+
+    let second = site.start(2).await;
+    shows(&second, |it| it.outdated_by == Some([NodeId(1)].into())).await;
+    site.fail(&second, "refused").await;
+    assert_eq!(events(second).await, [Outdated, Unusable]);
+}
