@@ -213,4 +213,40 @@ mod tests {
             Err(SaslError::NotConfigured)
         );
     }
+
+    #[test]
+    fn a_response_must_follow_the_rfc() {
+        use SaslError::{Malformed, Rejected};
+        // Each of these has the right signature for its authorization ID.
+        let acting_as = |id, signature| {
+            RESPONSE.replace("d388dad90d4bbd760a152321f2143af7", signature) + ",authzid=" + id
+        };
+        for (response, error) in [
+            (RESPONSE.replace(",qop=auth", ""), None),
+            (RESPONSE.replace("qop=auth", "qop=auth-int"), Some(Malformed)),
+            (RESPONSE.replace("nc=00000001", "nc=00000002"), Some(Malformed)),
+            (format!("{RESPONSE},Username=chris"), Some(Malformed)),
+            (format!("{RESPONSE:4096}"), None),
+            (format!("{RESPONSE:4097}"), Some(Malformed)),
+            (acting_as("chris", "b1b19eb65cf78f4fa5b9fc515757b655"), None),
+            (
+                acting_as("super", "702a5310712bb54daedb835bfdb5dec7"),
+                Some(Rejected),
+            ),
+        ] {
+            let verified = verify(response.as_bytes(), "OA6MG9tEQGm2hh", &users("secret"));
+            assert_eq!(verified.err(), error, "{response}");
+        }
+    }
+
+    #[test]
+    fn a_challenge_allows_one_attempt() {
+        let (mut sasl, nonce) = (Sasl::new([0xab; 16]), "ab".repeat(16));
+        let (challenge, user) = sasl.step(b"", &users("secret")).unwrap();
+        assert!(challenge.contains(&nonce) && user.is_none(), "{challenge}");
+        let guess = RESPONSE.replace("OA6MG9tEQGm2hh", &nonce);
+        for error in [SaslError::Rejected, SaslError::Malformed] {
+            assert_eq!(sasl.step(guess.as_bytes(), &users("secret")), Err(error));
+        }
+    }
 }

@@ -281,4 +281,99 @@ mod tests {
         assert!(Id::new("sasl", "other").matches(&user));
         assert!(!Id::new("digest", "super:hash").matches(&user));
     }
+
+    /// Parses a list of `scheme:id`.
+    fn ids(list: &'static str) -> Vec<Id> {
+        let parts = list.split_whitespace().map(|id| id.split_once(':').unwrap());
+        parts.map(|(scheme, id)| Id::new(scheme, id)).collect()
+    }
+
+    fn grant(permissions: i32, ids: Vec<Id>) -> Vec<AclEntry> {
+        ids.into_iter().map(|id| AclEntry { permissions, id }).collect()
+    }
+
+    #[test]
+    fn a_requested_list_is_validated_deduplicated_and_expanded() {
+        let valid = "world:anyone digest:u:h ip:10.0.0.1/32 ip:::1/128 sasl:u@R x509: x509:CN=u";
+        let proved = "digest:u:h sasl:u x509:CN=u";
+        for bits in [permission::READ, permission::ALL] {
+            for (requested, client, stored) in [
+                (valid, "", Some(valid)),
+                ("world:anyone", "", Some("world:anyone")),
+                ("sasl:anyone", "", Some("sasl:anyone")),
+                ("sasl:b sasl:a sasl:b", "", Some("sasl:b sasl:a")),
+                ("auth:", proved, Some(proved)),
+                ("auth:", "ip:10.0.0.1 sasl:u super:", Some("sasl:u")),
+                ("sasl:u auth:", "ip:10.0.0.1", None),
+                ("", proved, None),
+            ] {
+                let acl = Acl::resolve(&grant(bits, ids(requested)), &ids(client));
+                let expected = stored
+                    .map(|list| grant(bits, ids(list)))
+                    .ok_or(ErrorCode::InvalidAcl);
+                assert_eq!(
+                    acl.map(|acl| Vec::from_iter(acl.entries())),
+                    expected,
+                    "{requested}"
+                );
+            }
+        }
+        for invalid in
+            ids("world:u digest:u digest:u: digest:u:h:x ip:10.0.0.1/33 ip:::1/129 x509:u x509:=u super:")
+        {
+            let list = grant(permission::ALL, vec![Id::anyone(), invalid]);
+            assert_eq!(Acl::resolve(&list, &[]), Err(ErrorCode::InvalidAcl), "{list:?}");
+        }
+    }
+
+    #[test]
+    fn a_list_takes_at_most_16_kib_and_the_default_takes_nothing() {
+        let size = |ids| Acl::resolve(&grant(permission::ALL, ids), &[]).map(|acl| acl.size());
+        assert_eq!(size(ids("world:anyone world:anyone")), Ok(0));
+        // Each entry takes 16 bytes.
+        let mut users = Vec::from_iter((0..1024).map(|n| Id::new("sasl", format!("{n:09}"))));
+        assert_eq!(size(users.clone()), Ok(16 << 10));
+        users[0].id = "0123456789".into();
+        assert_eq!(size(users), Err(ErrorCode::InvalidAcl));
+    }
+
+    #[test]
+    fn a_truncated_list_does_not_decode() {
+        let acl = Acl::new(&grant(permission::READ, ids("sasl:u")));
+        assert!((1..acl.size()).all(|length| Acl::decode(acl.0.slice(..length)).is_err()));
+        assert_eq!(Acl::decode(acl.0.clone()), Ok(acl));
+    }
+
+    #[test]
+    fn an_entry_grants_only_its_permissions_and_only_to_matching_identities() {
+        use permission::{ADMIN, READ, WRITE};
+        for (pattern, matching, others) in [
+            ("world:anyone", "sasl:u ip:::1", ""),
+            ("digest:u:h", "digest:u:h", "digest:u:x sasl:u:h"),
+            ("sasl:anyone", "sasl:anyone sasl:super", "sasl:u x509:super"),
+            ("x509:CN=u", "x509:CN=u", "x509:CN=v x509:super"),
+            ("ip:10.0.0.2", "ip:10.0.0.2", "ip:10.0.0.3 sasl:10.0.0.2"),
+            (
+                "ip:10.0.0.0/8",
+                "ip:10.0.0.0 ip:10.255.0.1",
+                "ip:11.0.0.0 ip:a00::",
+            ),
+            ("ip:fe80::/10", "ip:fe80::1 ip:febf::", "ip:fec0:: ip:254.128.0.0"),
+        ] {
+            let acl = Acl::new(&[grant(WRITE, ids("digest:writer:h")), grant(READ, ids(pattern))].concat());
+            let allowed = |id: &Id| {
+                let client = [Id::new("digest", "stranger:h"), id.clone()];
+                [READ, READ | ADMIN, WRITE].map(|wanted| acl.allows(wanted, &client))
+            };
+            for (list, expected) in [
+                (matching, [true, true, false]),
+                (others, [false; 3]),
+                ("super:", [true; 3]),
+            ] {
+                for id in ids(list) {
+                    assert_eq!(allowed(&id), expected, "{pattern} for {id:?}");
+                }
+            }
+        }
+    }
 }
