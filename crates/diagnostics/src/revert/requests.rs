@@ -209,3 +209,6 @@ impl Diagnostics {
         })
     }
 }
+
+#[cfg(test)]
+mod tests;
