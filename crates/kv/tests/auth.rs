@@ -1,6 +1,8 @@
 //! Users and roles: etcd's rules as a table, permissions against a model that looks at each key, and the
 //! state through flushes and snapshots.
 
+mod consul;
+
 use crate::support::{self, text};
 
 use std::sync::Arc;
@@ -50,9 +52,12 @@ impl Store {
     }
 
     fn apply(&mut self, who: Option<&Requester>, command: Command) -> Result<Response, Error> {
+        self.apply_entry(&command.encode_from(who))
+    }
+
+    fn apply_entry(&mut self, entry: &Bytes) -> Result<Response, Error> {
         let at = LogId::new(1, self.kv.applied().index.get() + 1);
-        let applied = self.kv.apply(at, &command.encode_from(who))?;
-        Ok(applied.response)
+        Ok(self.kv.apply(at, entry)?.response)
     }
 
     fn change(&mut self, who: Option<&str>, change: Change) -> Result<Response, Error> {
@@ -351,6 +356,147 @@ fn users_and_roles_survive_flushes_and_snapshots() {
     drop(store.kv);
     let opened = Kv::open(Arc::new(store.disk), Options::default()).unwrap();
     assert_eq!((opened.auth(), opened.hash()), (&before, hash));
+}
+
+#[test]
+fn only_a_user_with_a_password_gets_a_new_one_and_logs_in() {
+    for no_password in [false, true] {
+        let mut store = Store::of_ann(&[]);
+        let add = Change::UserAdd(pb::AuthUserAddRequest {
+            name: "bob".into(),
+            options: Some(UserAddOptions { no_password }),
+            ..Default::default()
+        });
+        let set = Change::UserChangePassword(pb::AuthUserChangePasswordRequest {
+            name: "bob".into(),
+            hashed_password: "new".into(),
+            ..Default::default()
+        });
+        store.change(Some("root"), add).unwrap();
+        store.change(Some("root"), set).unwrap();
+        let auth = store.kv.auth().clone();
+        assert_eq!(auth.users()["bob"].password, if no_password { "" } else { "new" });
+        let refusal = store.change(None, login("bob", auth.revision())).err();
+        assert_eq!(refusal, no_password.then_some(AuthError::Failed.into()));
+    }
+}
+
+#[test]
+fn a_role_has_one_permission_per_range_ordered_by_key_and_then_by_age() {
+    let mut store = Store::of_ann(&[]);
+    for (change, expected) in [
+        (grant("r", Type::Read, "b", "y"), "Read b-y"),
+        (grant("r", Type::Read, "a", "y"), "Read a-y, Read b-y"),
+        (grant("r", Type::Read, "b", "x"), "Read a-y, Read b-y, Read b-x"),
+        (grant("r", Type::Write, "b", "y"), "Read a-y, Write b-y, Read b-x"),
+        (revoke("r", "b", "y"), "Read a-y, Read b-x"),
+    ] {
+        store.change(Some("root"), change).unwrap();
+        let show = |it: &Permission| {
+            format!(
+                "{:?} {}-{}",
+                it.perm_type(),
+                it.key.escape_ascii(),
+                it.range_end.escape_ascii()
+            )
+        };
+        let listed = Vec::from_iter(store.kv.auth().role("r").unwrap().iter().map(show));
+        assert_eq!(listed.join(", "), expected);
+    }
+}
+
+#[test]
+fn only_the_first_history_marker_counts() {
+    let mut store = Store::new();
+    for id in [7, 8] {
+        store.apply(None, Command::history_marker(id)).unwrap();
+        assert_eq!((store.kv.auth().history(), store.kv.auth().revision()), (7, 1));
+    }
+}
+
+#[test]
+fn listing_leases_needs_a_user_who_may_read_all_their_keys() {
+    assert_eq!(Store::new().kv.read_view().leases_for(None), Ok(Vec::new()));
+    // Until the reservation, the ID of a session's lease is like any other.
+    for (id, is_reserved) in [(1, false), (1, true), (zookeeper::lease_id(1), false)] {
+        let mut store = Store::of_ann(&[(Type::Read, "a", ""), (Type::Write, "w", "")]);
+        let (ann, root) = (store.user("ann"), store.user("root"));
+        assert_eq!(
+            store.kv.read_view().leases_for(None),
+            Err(AuthError::UserEmpty.into())
+        );
+        if is_reserved {
+            store.open_session(Some("root")).unwrap();
+        }
+        store.ann(Command::grant(id, 60)).unwrap();
+        for (key, refusal) in [("a", None), ("w", Some(AuthError::PermissionDenied.into()))] {
+            store
+                .apply(
+                    Some(&root),
+                    Command::Put(PutRequest {
+                        lease: id,
+                        ..put(key)
+                    }),
+                )
+                .unwrap();
+            assert_eq!(
+                store.kv.read_view().leases_for(Some(&ann)).err(),
+                refusal,
+                "lease {id:x}"
+            );
+        }
+    }
+}
+
+#[test]
+fn only_reads_skip_the_reserved_keys_and_only_once_they_are_reserved() {
+    let mut store = Store::of_ann(&[
+        (Type::Readwrite, "A", "__quorate/"),
+        (Type::Readwrite, "__quorate0", "x"),
+        (Type::Write, "x", "z"),
+    ]);
+    let ann = store.user("ann");
+    let allowed = |store: &mut Store| {
+        let may = |access, key, end| {
+            store
+                .kv
+                .auth()
+                .check_keys(Some(&ann), access, &text(key), &text(end))
+                .is_ok()
+        };
+        assert!(!may(Access::Write, "A", "x") && !may(Access::Read, "A", "z"));
+        assert!(!may(Access::Read, "__quorate/a", "__quorate/b"));
+        let success = vec![range("A", "x"), RequestOp::Put(put("a"))];
+        let txn = Command::Txn(TxnRequest {
+            success,
+            ..TxnRequest::default()
+        });
+        (may(Access::Read, "A", "x"), store.ann(txn).is_ok())
+    };
+    assert_eq!(allowed(&mut store), (false, false));
+    store.open_session(Some("root")).unwrap();
+    assert_eq!(
+        allowed(&mut store),
+        (true, false),
+        "version 0.1.2 may apply the command"
+    );
+    store.separate_keyspaces();
+    assert_eq!(allowed(&mut store), (true, true));
+}
+
+#[test]
+fn root_revokes_a_lease_without_a_check_of_its_keys() {
+    let mut store = Store::of_ann(&[(Type::Write, "a", "")]);
+    store.ann(Command::grant(1, 60)).unwrap();
+    store
+        .ann(Command::Put(PutRequest { lease: 1, ..put("a") }))
+        .unwrap();
+    let (ann, root) = (store.user("ann"), store.user("root"));
+    store.change(Some("root"), add_role("other")).unwrap();
+    for (who, refusal) in [(ann, Some(AuthError::OldRevision.into())), (root, None)] {
+        let revoke = Command::LeaseRevoke { id: 1, expiry: None };
+        assert_eq!(store.apply(Some(&who), revoke).err(), refusal);
+    }
 }
 
 /// Keys of one or two letters, so that ranges often touch.

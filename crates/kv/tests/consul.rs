@@ -30,7 +30,7 @@ fn run(kv: &mut Kv, command: Command) -> Outcome {
     kv.take_consul_outcome().unwrap().1
 }
 
-fn txn(ops: impl Into<Vec<Op>>) -> Command {
+pub fn txn(ops: impl Into<Vec<Op>>) -> Command {
     let (ops, elapsed_delay) = (ops.into(), 0);
     Command::Txn { ops, elapsed_delay }
 }
@@ -50,7 +50,7 @@ fn set(key: &str, value: impl Into<Bytes>) -> Op {
     }
 }
 
-fn lock(key: &str, id: SessionId) -> Op {
+pub fn lock(key: &str, id: SessionId) -> Op {
     let (verb, session) = (Verb::Lock, id.to_string().into());
     Op {
         verb,
