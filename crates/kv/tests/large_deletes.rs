@@ -10,7 +10,7 @@ use quorate_testkit::campaign::short_or_full;
 use quorate_testkit::disk::{Fault, MemDisk};
 
 use crate::support::entries::entry;
-use crate::support::{all_keys, jobs, put, snapshot, text};
+use crate::support::{all_keys, apply, jobs, put, snapshot, text};
 
 const KEYS: usize = 6000;
 const FLUSH_BYTES: usize = 32 << 10;
@@ -327,6 +327,127 @@ fn reads_do_not_pass_the_deleted_keys_again_and_again() {
         after[0] <= count + 200 && after[1] <= hash + 200 && after[2] < lease / 2,
         "{after:?} after {count}, {hash}, {lease}"
     );
+}
+
+/// Deletes groups of keys, one per command and without a flush. Returns how many of each were deleted singly.
+fn deleted_singly(options: Options, groups: usize, keys: usize, key_bytes: usize) -> Vec<usize> {
+    let mut kv = Kv::open(MemDisk::default().shared(), options).unwrap();
+    let key = |n: usize| Bytes::from(format!("{n:0key_bytes$}"));
+    for n in 0..groups * keys {
+        apply(&mut kv, &Command::Put(put(key(n), ""))).unwrap();
+    }
+    let delete = |group| {
+        let range = deletion(key(group * keys), key((group + 1) * keys));
+        apply(&mut kv, &Command::DeleteRange(range)).unwrap();
+        assert_eq!(
+            kv.just_deleted_ranges().map(|keys| keys.count).sum::<u64>(),
+            keys as u64
+        );
+        kv.just_deleted().count()
+    };
+    (0..groups).map(delete).collect()
+}
+
+#[test]
+fn keys_are_deleted_singly_until_the_command_or_the_backlog_is_too_large() {
+    for (flush_bytes, backlog_bytes, key_bytes, expected) in [
+        (1 << 20, usize::MAX, 3, 100..=100),
+        (1 << 20, 1000, 3, 1..=64),
+        // A deleted key is in two rows, so ten of these fill a flush.
+        (20_000, usize::MAX, 1000, 1..=10),
+    ] {
+        let options = Options {
+            backlog_bytes,
+            ..options(flush_bytes)
+        };
+        let singly = deleted_singly(options, 2, 100, key_bytes);
+        assert!(
+            singly.iter().all(|keys| expected.contains(keys)),
+            "{singly:?}, not {expected:?}"
+        );
+    }
+}
+
+#[test]
+fn a_read_recurses_through_at_most_128_bulk_deletes_of_a_table() {
+    assert_eq!(
+        deleted_singly(options(1), 130, 2, 3),
+        [vec![1; 128], vec![2; 2]].concat()
+    );
+}
+
+#[test]
+fn the_index_of_a_bulk_delete_does_not_grow_with_its_keys() {
+    let mut pair = Pair::new(8000);
+    for n in 0..1000 {
+        apply(&mut pair.small, &Command::Put(put(format!("{n:0500}"), ""))).unwrap();
+    }
+    let before = pair.memory();
+    apply(
+        &mut pair.small,
+        &Command::DeleteRange(deletion(text("\0"), text("\0"))),
+    )
+    .unwrap();
+    assert!(
+        pair.memory() - before < 12_000,
+        "{before} bytes, then {}",
+        pair.memory()
+    );
+}
+
+#[test]
+fn a_bulk_delete_passes_over_tombstones_rewritten_keys_and_other_leases() {
+    use consul::Verb::{Delete, DeleteTree, Set};
+    let (mut pair, session) = (Pair::new(1), consul::SessionId(7 << 100));
+    let lock = |key| crate::consul::lock(key, session);
+    let (who, command) = (None, crate::consul::session(session, consul::Behavior::Delete));
+    let mut entries = vec![
+        consul::Proposal { who, id: 1, command }.encode(),
+        consul_txn(
+            ["k1", "k2", "k3", "k4", "k5", "k6", "k7", "other"]
+                .map(lock)
+                .into(),
+        ),
+        consul_txn(vec![consul_op(Delete, text("k3"))]),
+        consul_txn(vec![
+            consul_op(DeleteTree, text("k")),
+            lock("k4"),
+            consul_op(Set, text("k6")),
+        ]),
+    ];
+    entries.extend([1, 2].map(|id| Command::grant(id, 60).encode()));
+    entries.extend((0..12).map(|n| {
+        Command::Put(PutRequest {
+            lease: n as i64 % 3,
+            ..put(key(n), "")
+        })
+        .encode()
+    }));
+    entries.push(Command::LeaseRevoke { id: 1, expiry: None }.encode());
+    for entry in entries {
+        assert!(pair.apply(entry));
+        assert_eq!(
+            pair.small.lease_keys(session.lease()),
+            pair.large.lease_keys(session.lease())
+        );
+        pair.compare();
+    }
+}
+
+#[test]
+fn a_delete_includes_the_unused_reserved_prefix_and_nothing_of_a_reversed_range() {
+    let mut pair = Pair::new(1);
+    // The second flush leaves a recent row.
+    for _ in 0..2 {
+        for key in ["__quorate/a", "b"] {
+            pair.run(&Command::Put(put(key, "")));
+        }
+        jobs(&mut pair.small, true);
+    }
+    for (key, end, left) in [("z", "A", 2), ("A", "z", 0)] {
+        pair.run(&Command::DeleteRange(deletion(text(key), text(end))));
+        assert_eq!(pair.small.range(&all_keys()).unwrap().count, left);
+    }
 }
 
 proptest! {

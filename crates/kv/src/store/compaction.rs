@@ -144,3 +144,6 @@ fn remove_pieces(changes: &Writer<'_>, long: &mut Writer<'_>, at: &Place) -> io:
     }
     Ok(())
 }
+
+#[cfg(test)]
+mod tests;

@@ -7,6 +7,7 @@ use quorate_base::DiskFile;
 use quorate_testkit::disk::Fault;
 
 use super::*;
+use crate::support::{apply, assert_intact};
 
 /// Scrubs in steps of about three blocks, through the saved form of the position. Returns the bytes read.
 pub(super) fn scrub(kv: &Kv) -> io::Result<u64> {
@@ -330,4 +331,57 @@ fn a_new_cluster_does_not_begin_with_a_damaged_or_suspect_store() {
         }
     }
     assert!(hidden > 0, "some damage does not show when the store is opened");
+}
+
+#[test]
+fn a_store_that_was_found_damaged_is_used_again_only_without_peers() {
+    let disk = store(10);
+    disk.open("store.damaged", true).unwrap();
+    assert!(is_reported(
+        &Kv::open_verified(disk.copy().shared(), Options::default()).unwrap_err()
+    ));
+    let alone = Kv::open_repairable(disk.copy().shared(), Options::default()).unwrap();
+    assert_eq!(alone.applied(), LogId::new(1, 10));
+    let (kv, request) = open_with_peers(&disk).unwrap();
+    assert!(request.is_some() && kv.applied() == LogId::default());
+}
+
+#[test]
+fn a_scrub_finds_nothing_wherever_a_commit_waits_for_space() {
+    // Some rows of each flush stay outside the index, so only the right state explains the file.
+    let options = Options {
+        recent_from: 5,
+        // Too little for a reserve, which needs a disk that can truncate a file while it is full.
+        slack_bytes: 512 << 10,
+        ..Options::default()
+    };
+    let mut before = store(10);
+    // The file grows, and then shrinks after a commit.
+    for (bytes, lease) in [(1 << 20, 0), (0, 1), (0, 0), (0, 1), (0, 0)] {
+        for nth in 1.. {
+            let disk = before.copy();
+            let mut kv = Kv::open(disk.shared(), options.clone()).unwrap();
+            for (n, bytes) in [(0, bytes), (7, 0), (35, 0)] {
+                apply(
+                    &mut kv,
+                    &Command::Put(PutRequest {
+                        lease,
+                        ..crate::support::put(key(n), vec![1; bytes])
+                    }),
+                )
+                .unwrap();
+            }
+            let (revision, physical) = (kv.revision(), true);
+            apply(&mut kv, &Command::Compact { revision, physical }).unwrap();
+            disk.full_after(Some(nth));
+            kv.job(true).unwrap()().unwrap();
+            assert_intact(&kv);
+            if kv.durable() == kv.applied().index {
+                assert!(nth > 2, "only {nth}");
+                disk.full_after(None);
+                before = disk.copy();
+                break;
+            }
+        }
+    }
 }

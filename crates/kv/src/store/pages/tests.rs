@@ -1,15 +1,15 @@
 //! This reader agrees with redb, and survives any bytes.
 
 use proptest::prelude::*;
-use quorate_base::Disk;
+use quorate_base::{Disk, LogId, StateMachine};
 use quorate_testkit::Random;
 use quorate_testkit::disk::MemDisk;
 use redb::ReadableDatabase;
 
 use super::*;
-use crate::Options;
 use crate::store::file::{File, NEW_FILE, begin};
 use crate::store::row::TABLES;
+use crate::{Command, Kv, Options, PutRequest, ScrubPosition};
 
 const TABLE: Definition = TABLES[0];
 
@@ -80,6 +80,42 @@ fn an_intact_page_that_counts_as_free_is_damage() {
     blocks.write_at(0, &header).unwrap();
     let error = Pages::open(file, Checks::All).err().unwrap();
     assert!(error.to_string().contains("counts as free"), "{error}");
+}
+
+#[test]
+fn a_scrub_counts_the_rows_of_each_table_and_the_leases_even_in_a_short_step() {
+    for name in ["keys", "changes", "leases", "attached"] {
+        let disk = MemDisk::default();
+        let mut kv = Kv::open(disk.shared(), Options::default()).unwrap();
+        let put = Command::Put(PutRequest {
+            key: "a".into(),
+            ..PutRequest::default()
+        });
+        kv.apply(LogId::new(1, 1), &put.encode()).unwrap();
+        kv.job(true).unwrap()().unwrap();
+
+        // This changes the count in the list of tables, and that page's checksum in the header.
+        let pages = Pages::open(disk.open(FILE, false).unwrap(), Checks::All).unwrap();
+        let mut header = [0; HEADER_BYTES];
+        pages.file.read_at(0, &mut header).unwrap();
+        let root = 64 + 128 * usize::from(header[9] & 1) + 8;
+        let blocks = pages.blocks_of(Link::of_root(&header, root).unwrap().page);
+        let page = pages.read_blocks(&blocks).unwrap();
+        let (list, mut forged) = (Node::parse(page.clone(), [None; 2]).unwrap(), page.to_vec());
+        let definition = list.value(list.search(name.as_bytes())).as_ptr().addr() - page.as_ptr().addr();
+        forged[definition + 1] = 9;
+        pages.file.write_at(blocks.start * BLOCK, &forged).unwrap();
+        let checksum = Node::parse(forged.into(), [None; 2]).unwrap().checksum();
+        header[root + 8..][..16].copy_from_slice(&checksum.to_le_bytes());
+        pages.file.write_at(0, &header).unwrap();
+        pages.file.sync().unwrap();
+
+        let error = kv
+            .scrubber()
+            .step(&ScrubPosition::default(), |_| name == "leases")
+            .unwrap_err();
+        assert!(error.to_string().contains("rows instead of 9"), "{name}: {error}");
+    }
 }
 
 proptest! {
