@@ -238,4 +238,24 @@ mod tests {
             "{shown}"
         );
     }
+
+    #[test]
+    fn any_address_of_a_member_identifies_it_and_an_empty_name_does_not() {
+        let (id, owner) = (NodeId(1), NodeId(2));
+        let members = BTreeMap::from([
+            (id, at("", &["a.one:1", "b.one:1", "127.0.0.3:1"])),
+            (owner, at("n2", &["a.two:1", "b.two:1"])),
+        ]);
+        let check = |host| certificate("", &["b.two", host]).check(id, &members);
+        for host in ["a.one", "b.one", "*.one", "127.0.0.3"] {
+            assert_eq!(check(host), Ok(()), "{host}");
+        }
+        for host in ["c.one", "*.two", "*.a.one", "127.0.0.4"] {
+            assert_eq!(
+                check(host),
+                Err(Refusal::OtherCertificate { id, owner }),
+                "{host}"
+            );
+        }
+    }
 }

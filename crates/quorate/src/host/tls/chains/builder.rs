@@ -119,7 +119,7 @@ impl Key {
         sequence(&[&self.signature_algorithm(), &bit_string(key.as_ref())])
     }
 
-    fn sign(self, message: &[u8]) -> Vec<u8> {
+    pub fn sign(self, message: &[u8]) -> Vec<u8> {
         match self {
             Key::Ed25519(n) => ED25519[usize::from(n)].sign(message).as_ref().to_vec(),
             Key::P256(hash) => {

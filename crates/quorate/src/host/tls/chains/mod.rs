@@ -16,6 +16,7 @@
 mod builder;
 mod defects;
 mod forms;
+mod tests;
 
 use std::fmt::Write as _;
 use std::io::Write as _;
