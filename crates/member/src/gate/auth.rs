@@ -172,3 +172,6 @@ impl Authentication {
         name.filter(|_| self.users_by_certificate).map(str::to_owned)
     }
 }
+
+#[cfg(test)]
+mod tests;

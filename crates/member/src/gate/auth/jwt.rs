@@ -477,4 +477,48 @@ mod tests {
         options.public_key = Some(pem(&dir, "PUBLIC", other));
         assert!(why(&options).contains("does not match priv-key"));
     }
+
+    fn es256() -> Jwt {
+        let key = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &SystemRandom::new());
+        let (dir, mut options) = (TempDir::new(), options("ES256"));
+        options.private_key = Some(private(&dir, key.expect("a key")));
+        Jwt::new(&options).expect("a key")
+    }
+
+    /// A token with a valid signature, whose second number has `padding` more leading zeros.
+    fn signed(jwt: &Jwt, method: &str, not_before: u64, padding: usize) -> String {
+        let claims = json!({ "username": "ann", "revision": 7, "nbf": not_before });
+        let parts = [json!({ "alg": method }), claims];
+        let message = parts.map(|part| BASE64.encode(part.to_string())).join(".");
+        let mut signature = jwt.keys.sign(message.as_bytes()).expect("a private key");
+        signature.splice(32..32, vec![0; padding]);
+        format!("{message}.{}", BASE64.encode(signature))
+    }
+
+    #[test]
+    fn a_valid_signature_does_not_excuse_another_method_a_later_start_or_padding() {
+        let jwt = es256();
+        assert!(jwt.user(&signed(&jwt, "ES256", now(), 0)).is_ok());
+        for (method, not_before, padding) in [("ES384", 0, 0), ("ES256", now() + 86_400, 0), ("ES256", 0, 1)]
+        {
+            let user = jwt.user(&signed(&jwt, method, not_before, padding));
+            assert_eq!(
+                user,
+                Err(AuthError::InvalidToken),
+                "{method} {not_before} {padding}"
+            );
+        }
+    }
+
+    #[test]
+    fn checked_tokens_are_remembered_up_to_a_limit() {
+        let jwt = es256();
+        let checked = || jwt.checked.lock().expect("not poisoned");
+        let claims = jwt.check(&signed(&jwt, "ES256", 0, 0)).expect("valid");
+        checked().extend((1..MAX_CHECKED).map(|n| (n.to_string(), claims.clone())));
+        for (not_before, remembered) in [(1, MAX_CHECKED), (2, 1)] {
+            jwt.user(&signed(&jwt, "ES256", not_before, 0)).expect("valid");
+            assert_eq!(checked().len(), remembered);
+        }
+    }
 }

@@ -87,3 +87,41 @@ fn network(address: IpAddr) -> IpAddr {
         v4 => v4,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    /// A login that must not wait. `None` if it is refused.
+    fn enter(queue: &LoginQueue, host: u8, user: u8, bytes: usize) -> Option<Head> {
+        let login = queue.enter(Some([127, 0, 0, host].into()), [user; 32], bytes);
+        login.now_or_never().expect("it does not wait").ok()
+    }
+
+    #[test]
+    fn a_full_address_refuses_all_of_its_users_and_no_other_address() {
+        let queue = LoginQueue::default();
+        let _heads = Vec::from_iter((0..8).map(|user| enter(&queue, 1, user, 0)));
+        let login = |n| Box::pin(queue.enter(Some([127, 0, 0, 1].into()), [(n % 8) as u8; 32], 0));
+        let mut waiting = Vec::from_iter((8..MAX_WAITING_PER_ADDRESS).map(login));
+        assert!(waiting.iter_mut().all(|login| login.now_or_never().is_none()));
+        assert!(enter(&queue, 1, 8, 0).is_none() && enter(&queue, 2, 8, 0).is_some());
+        waiting.pop();
+        assert!(enter(&queue, 1, 8, MAX_WAITING_BYTES).is_some());
+        assert!(enter(&queue, 1, 8, MAX_WAITING_BYTES + 1).is_none());
+    }
+
+    #[test]
+    fn addresses_and_users_without_a_login_are_forgotten() {
+        let queue = LoginQueue::default();
+        let _head = enter(&queue, 1, 0, 0);
+        for (host, user) in [(2, 1), (3, 1), (1, 1), (1, 2)] {
+            assert!(enter(&queue, host, user, 0).is_some());
+        }
+        let addresses = queue.0.lock().expect("not poisoned");
+        let users = Vec::from_iter(addresses.values().map(|address| address.users.len()));
+        assert_eq!(users, [2], "the login in progress, and the latest one");
+    }
+}

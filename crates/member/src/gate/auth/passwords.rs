@@ -362,4 +362,46 @@ mod tests {
             assert!(matches!(second, Err(Error::Login(LoginError::TooManyAttempts))));
         }
     }
+
+    #[tokio::test]
+    async fn a_new_password_has_at_most_72_bytes() {
+        let passwords = Passwords::new(4);
+        assert!(passwords.hash("p".repeat(72)).await.is_ok());
+        let refused = passwords.hash("p".repeat(73)).await;
+        assert!(matches!(refused, Err(Error::Login(LoginError::PasswordTooLong))));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_password_of_the_dummy_hash_admits_nobody() {
+        let passwords = Passwords::new(4);
+        let hash = passwords.0.dummy_hash().await.expect("a hash");
+        for (user, hash) in [("nobody", None), ("ann", Some(&hash))] {
+            let is_right = passwords.check(None, user, "dummy", hash).await;
+            assert_eq!(is_right.expect("checked"), hash.is_some());
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_accepted_password_waits_for_no_hash_and_no_pause() {
+        let logins = Logins::new().await;
+        let [mut first, mut second] = [(); 2].map(|()| Box::pin(logins.check("ann", "right")));
+        assert!((&mut first).now_or_never().is_none() && (&mut second).now_or_never().is_none());
+        assert!(matches!(first.await, Ok(true)));
+        assert!(matches!(second.now_or_never(), Some(Ok(true))));
+        assert_eq!(logins.pauses_behind(&["a", "b"], "ann").await, 0);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn abandoned_logins_are_logged_once_in_each_pause() {
+        let Passwords(shared) = &Passwords::new(4);
+        for is_logged in [true, false, true, false] {
+            drop(Unchecked {
+                shared,
+                from: None,
+                user: "ann",
+            });
+            assert_eq!(*lock(&shared.unchecked_logged) == Some(Instant::now()), is_logged);
+            tokio::time::advance(PAUSE / 2).await;
+        }
+    }
 }

@@ -205,4 +205,50 @@ mod tests {
             assert_eq!(split(wrong), None, "{wrong}");
         }
     }
+
+    #[test]
+    fn all_letters_of_a_secret_are_equally_likely() {
+        let mut counts = [0_u32; 128];
+        for letter in (0..5000 * LETTERS.len() / SECRET).flat_map(|_| new_secret().into_bytes()) {
+            counts[usize::from(letter)] += 1;
+        }
+        // Over eight standard deviations. One more byte value for a letter would add about 1200.
+        let counts = LETTERS.map(|letter| counts[usize::from(letter)]);
+        assert!(
+            counts.iter().all(|count| count.abs_diff(5000) < 600),
+            "{counts:?}"
+        );
+    }
+
+    fn add_all(tokens: &Tokens, auth: &Auth, numbers: std::ops::Range<usize>) {
+        let mut login = Login {
+            user: "ann".into(),
+            ..Login::default()
+        };
+        for number in numbers {
+            login.token_hash = Bytes::copy_from_slice(&number.to_le_bytes());
+            tokens.add(auth, &login, 7);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn later_logins_remove_expired_tokens() {
+        let (tokens, auth) = (Tokens::new(Duration::from_secs(60)), with_user("ann", ""));
+        add_all(&tokens, &auth, 0..100);
+        tokio::time::advance(tokens.ttl).await;
+        add_all(&tokens, &auth, 100..400);
+        assert_eq!(tokens.live().tokens.len(), 300);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_at_the_limit_are_the_oldest_tokens_removed() {
+        let (tokens, auth) = (Tokens::new(Duration::from_secs(60)), with_user("ann", ""));
+        let oldest = MAX_LIVE / 8;
+        add_all(&tokens, &auth, 0..oldest);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        add_all(&tokens, &auth, oldest..MAX_LIVE - 1);
+        assert_eq!(tokens.live().tokens.len(), MAX_LIVE - 1);
+        add_all(&tokens, &auth, MAX_LIVE - 1..MAX_LIVE);
+        assert_eq!(tokens.live().tokens.len(), MAX_LIVE - oldest);
+    }
 }

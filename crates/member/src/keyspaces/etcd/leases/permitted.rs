@@ -72,4 +72,15 @@ mod tests {
         permitted.add(6, "bob", &[1]);
         assert!(!permitted.includes(6, "ann", &[1]));
     }
+
+    #[test]
+    fn permissions_accumulate_up_to_a_limit_that_renewals_do_not_count_against() {
+        let permitted = Permitted::default();
+        permitted.add(5, "ann", &Vec::from_iter((1..).take(MAX_LEASES)));
+        permitted.add(5, "ann", &[1, 2]);
+        permitted.add(5, "bob", &[1]);
+        assert!(permitted.includes(5, "ann", &[3]));
+        permitted.add(5, "bob", &[2]);
+        assert!(!permitted.includes(5, "ann", &[3]) && permitted.includes(5, "bob", &[2]));
+    }
 }
