@@ -54,3 +54,6 @@ pub(crate) struct Shared {
     /// Limits how many clients get snapshots at a time, since each takes a thread.
     pub snapshots: Arc<Semaphore>,
 }
+
+#[cfg(test)]
+mod tests;

@@ -86,3 +86,6 @@ pub use store::machine;
 pub use store::machine::KvMachine;
 pub use store::status::alarm_name;
 pub use urls::{Member, peer_address, peer_url};
+
+#[cfg(test)]
+mod tests;

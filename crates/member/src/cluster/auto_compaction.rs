@@ -167,7 +167,10 @@ impl LeaderJob for Compactor<'_> {
 
 #[cfg(test)]
 mod tests {
+    use quorate_kv::consul::Verb;
+
     use super::*;
+    use crate::cluster::tests::*;
 
     #[test]
     fn the_history_of_the_last_hours_is_kept() {
@@ -200,5 +203,30 @@ mod tests {
         assert_eq!((schedule.look(900), schedule.look(1500)), (None, Some(500)));
         schedule.compacted(500);
         assert_eq!((schedule.look(1500), schedule.look(1501)), (None, Some(501)));
+    }
+
+    #[test]
+    fn without_a_retention_etcds_history_is_compacted_only_while_other_keyspaces_share_it() {
+        let retention = Retention::Revisions(1);
+        for (configured, level, compacts) in [
+            (None, OLD_LEVEL, true),
+            (None, u32::MAX, false),
+            (Some(retention), u32::MAX, true),
+        ] {
+            simulate(async |machine| {
+                let mut members = Members::new(machine, 1);
+                members.options.auto_compaction = configured;
+                members.start_at_level(1, level).await;
+                let members = members.ready().await;
+                members.consul(Verb::Set, "key").await;
+                let (cluster, schedule) = (&*members[1], Schedule::new(retention));
+                Compactor { cluster, schedule }
+                    .lead(cluster.term())
+                    .await
+                    .unwrap();
+                let compacted = cluster.own_store().kv.read().compacted_revision();
+                assert_eq!(compacted > 0, compacts, "{configured:?} at level {level}");
+            });
+        }
     }
 }

@@ -419,3 +419,6 @@ fn remedy(cluster: &Cluster, id: NodeId) -> String {
 fn hex(id: NodeId) -> String {
     format!("{:x}", id.0)
 }
+
+#[cfg(test)]
+mod tests;

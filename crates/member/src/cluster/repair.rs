@@ -177,3 +177,6 @@ async fn record_store_repairs(cluster: &Cluster) {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

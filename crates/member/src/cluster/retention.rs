@@ -185,7 +185,13 @@ async fn compact(cluster: &Cluster, keyspace: Keyspace, revision: i64) -> Result
 
 #[cfg(test)]
 mod tests {
+    use quorate_kv::AlarmAction;
+    use quorate_kv::consul::{Query, Verb};
+    use quorate_kv::reserved::Limit;
+    use quorate_testkit::disk::MemDisk;
+
     use super::*;
+    use crate::cluster::tests::*;
 
     #[test]
     fn history_ends_by_age_or_by_size_and_a_quiet_keyspace_is_left_alone() {
@@ -209,5 +215,121 @@ mod tests {
             [due(901, 11, 300), due(901, 12, 600), due(901, 13, 1400)],
             [None, None, Some(11)]
         );
+    }
+
+    #[test]
+    fn steady_writes_are_compacted_in_quarters_of_the_size_limit() {
+        let (at, mut schedule, mut compactions) = (Instant::now(), Schedule::default(), Vec::new());
+        for (revision, written) in (0..=150).zip(0..) {
+            let compacted = compactions.last().map_or(-1, |(_, to)| *to);
+            let due = schedule.due(
+                Sample {
+                    at,
+                    revision,
+                    written,
+                },
+                compacted,
+                SECOND,
+                100,
+            );
+            compactions.extend(due.map(|to| (revision, to)));
+        }
+        assert_eq!(compactions, [(100, 0), (125, 25), (150, 50)]);
+    }
+
+    #[test]
+    fn only_the_nospace_alarm_leaves_no_space_for_history() {
+        let mut kv = empty_store(&MemDisk::default());
+        apply(&mut kv, arm(1));
+        assert_eq!(
+            [None, Some(1 << 30)].map(|quota| max_bytes(&kv, quota)),
+            [1 << 30, 64 << 20]
+        );
+        let (action, member, kind) = (AlarmAction::Activate, 1, Some(AlarmKind::NoSpace));
+        apply(&mut kv, quorate_kv::Command::Alarm { action, member, kind });
+        assert_eq!(max_bytes(&kv, None), 0);
+    }
+
+    fn compactor(cluster: &Cluster) -> Compactor<'_> {
+        Compactor {
+            cluster,
+            schedules: Default::default(),
+            shared: -1,
+            pause: None,
+        }
+    }
+
+    #[test]
+    fn a_keyspace_is_compacted_only_by_the_current_leader_of_a_finalized_cluster() {
+        for (level, terms_ago, compacts) in [(u32::MAX, 0, true), (u32::MAX, 1, false), (OLD_LEVEL, 0, false)]
+        {
+            simulate(async |machine| {
+                let mut members = Members::new(machine, 1);
+                members.start_at_level(1, level).await;
+                let members = members.ready().await;
+                let revision = members.consul(Verb::Set, "key").await;
+                let member = members.detached(1, |options| options.consul_retention = Duration::ZERO);
+                let mut compactor = compactor(&member);
+                for _ in 0..2 {
+                    compactor.lead(Term(member.term().0 - terms_ago)).await.unwrap();
+                }
+                let horizons = member.own_store().kv.read().horizons();
+                assert_eq!(
+                    Keyspace::ALL.map(|it| horizons.of(it) >= revision),
+                    [false, compacts]
+                );
+            });
+        }
+    }
+
+    #[test]
+    fn a_compaction_keeps_the_index_of_a_list_with_a_deleted_key() {
+        simulate(async |machine| {
+            let members = Members::new(machine, 1).ready().await;
+            members.consul(Verb::Set, "app/kept").await;
+            members.consul(Verb::Set, "app/deleted").await;
+            let deleted = members.consul(Verb::Delete, "app/deleted").await;
+            let last = members.consul(Verb::Set, "other").await;
+            let kv = || members[1].own_store().kv.read();
+            members[1].gate.separate_keyspaces().await.unwrap();
+            let before = kv().revision();
+            compact(&members[1], Keyspace::ZooKeeper, last).await.unwrap();
+            assert_eq!(kv().revision(), before + 1, "ZooKeeper needs no marks");
+            compact(&members[1], Keyspace::Consul, last).await.unwrap();
+            members[1].node().checkpoint().await.unwrap();
+            let list = kv()
+                .consul(None)
+                .query(&Query::Tree("app/".into()), &mut { Limit::NONE });
+            assert_eq!(list.unwrap().index, deleted);
+        });
+    }
+
+    #[test]
+    fn restored_horizons_catch_up_with_the_history_that_was_compacted_while_it_was_shared() {
+        simulate(async |machine| {
+            let members = Members::new(machine, 1).ready().await;
+            let set_level = |level| members[1].own_store().kv.write().set_feature_level(level);
+            let mut compactor = compactor(&members[1]);
+            members[1].gate.separate_keyspaces().await.unwrap();
+            set_level(OLD_LEVEL);
+            let revision = members.propose(put("key", 1)).await;
+            members.propose(compact_to(revision)).await;
+            assert_eq!(compactor.sample().await, []);
+            set_level(quorate_kv::keyspace::FEATURE_LEVEL);
+            assert_eq!(compactor.sample().await, Keyspace::ALL.map(|it| (it, revision)));
+        });
+    }
+
+    #[test]
+    fn a_full_store_is_sampled_rarely_because_each_sample_causes_a_compaction() {
+        simulate(async |machine| {
+            let members = Members::new(machine, 1).ready().await;
+            for (quota, pause) in [(None, BUSY_POLL), (Some(1), IDLE_POLL)] {
+                let member = members.detached(1, |options| options.quota = quota);
+                let mut compactor = compactor(&member);
+                compactor.sample().await;
+                assert_eq!(compactor.pause, Some(pause));
+            }
+        });
     }
 }

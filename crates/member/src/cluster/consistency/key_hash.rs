@@ -36,3 +36,27 @@ pub(crate) async fn hash(cluster: &Cluster, revision: i64) -> Result<HashKv, Err
     };
     computation.await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::tests::*;
+
+    #[test]
+    fn a_request_joins_a_running_computation_only_for_a_fixed_revision() {
+        simulate(async |machine| {
+            let members = Members::new(machine, 1).ready().await;
+            let KeyHashes(all) = &members[1].state.hashing.keys;
+            let running = async { Err(Error::Stopped) }.boxed().shared();
+            *all.lock().unwrap() = [0, 1]
+                .map(|revision| (revision, running.downgrade().unwrap()))
+                .into();
+            assert!(
+                hash(&members[1], 0).await.is_ok(),
+                "the latest revision may have changed"
+            );
+            assert_eq!(hash(&members[1], 1).await.err(), Some(Error::Stopped));
+            assert!(!all.lock().unwrap().contains_key(&0), "it has ended");
+        });
+    }
+}

@@ -110,3 +110,6 @@ impl Suspicion {
         audit.confirmed.contains(&cluster.id())
     }
 }
+
+#[cfg(test)]
+mod tests;
