@@ -12,8 +12,10 @@ import contextlib
 import json
 import os
 import resource
+import signal
 import subprocess
 import sys
+import time
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -24,6 +26,8 @@ from checks.processes.limits.loads import Load, all_loads, data
 from checks.processes.limits.wire import Request
 
 PROMPT, STALLING, VANISHING = range(3)
+# The default of `quorate bench --timeout`, in seconds.
+PROBE_TIMEOUT = 5
 
 
 class Member(Cluster):
@@ -98,10 +102,16 @@ class Clients:
 
 def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
     asyncio.run(Clients(member).send_all(load.setup))
-    clients, probes = Clients(member), [member.probe(kind, arguments.seconds) for kind in ("put", "range")]
+    seconds = 3600 if load.is_single else arguments.seconds
+    clients, probes = Clients(member), [member.probe(kind, seconds) for kind in ("put", "range")]
     # Real clients have machines of their own, so these get the CPU time that the member and the probes leave.
     with ThreadPoolExecutor(1, initializer=os.nice, initargs=(19,)) as thread:
-        thread.submit(asyncio.run, clients.run(load, arguments.seconds)).result()
+        ended = thread.submit(asyncio.run, clients.run(load, seconds))
+    if load.is_single:
+        time.sleep(PROBE_TIMEOUT)  # An interrupted probe does not count its pending requests.
+        for probe in probes:
+            probe.send_signal(signal.SIGINT)
+    ended.result()
     puts, reads = (json.loads(probe.communicate()[0]) for probe in probes)
     peak = member.take_peak_mib()
     faults = {
