@@ -9,6 +9,8 @@ use crate::{Excuse, KnownFailures, Run, groups};
 /// The campaigns whose seeds enumerate pairs of faults. Each of the [`SCRIPTS`] is a campaign too.
 pub const MATRICES: [&str; 4] = ["servers", "witness", "tiny", "groups"];
 
+type Cap<'a> = &'a dyn Fn(Excuse, u64) -> u64;
+
 /// The names of all campaigns.
 pub fn names() -> impl Iterator<Item = &'static str> {
     MATRICES.into_iter().chain(SCRIPTS.map(|(name, _)| name))
@@ -16,15 +18,9 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 
 /// Names the most drastic remedy, without its arguments.
 fn outcome(remedies: Vec<impl Ord + Debug>) -> String {
-    remedies
-        .into_iter()
-        .max()
-        .map_or("healed without an operator".into(), |remedy| {
-            format!("needed {remedy:?}")
-                .chars()
-                .take_while(|it| *it != '(')
-                .collect()
-        })
+    let text = remedies.iter().max().map(|remedy| format!("needed {remedy:?}"));
+    let text = text.unwrap_or("healed without an operator".into());
+    text.chars().take_while(|it| *it != '(').collect()
 }
 
 /// The description of a seed's case, and its run.
@@ -47,12 +43,13 @@ fn run_seed(name: &str, seed: u64) -> (String, Run<String>) {
     }
 }
 
-/// Runs these seeds, and prints each result and the counts. Returns whether the campaign has passed.
+/// Runs these seeds, and prints each result and the counts. Returns whether the campaign has passed. `cap` is
+/// [`Excuse::cap`] unless the seeds were selected.
 ///
 /// # Panics
 /// If `name` is not among the [`names`].
 #[must_use]
-pub fn run(name: &str, seeds: impl IntoIterator<Item = u64>, prints_logs: bool) -> bool {
+pub fn run(name: &str, seeds: impl IntoIterator<Item = u64>, cap: Cap, prints_logs: bool) -> bool {
     let (known, mut tally) = (KnownFailures::read(), Tally::default());
     for seed in seeds {
         let (case, mut run) = run_seed(name, seed);
@@ -69,10 +66,8 @@ pub fn run(name: &str, seeds: impl IntoIterator<Item = u64>, prints_logs: bool) 
             Ok(()) => {
                 let (Ok(text) | Err(text)) = run.result.clone().map_err(|it| format!("known failure: {it}"));
                 println!("seed {seed}: {case}: {text}");
-                *tally
-                    .outcomes
-                    .entry(run.result.unwrap_or("known failures".into()))
-                    .or_default() += 1;
+                let outcome = run.result.unwrap_or("known failures".into());
+                *tally.outcomes.entry(outcome).or_default() += 1;
             }
             Err(problem) => {
                 println!("seed {seed} FAILED: {case}: {problem}");
@@ -85,7 +80,7 @@ pub fn run(name: &str, seeds: impl IntoIterator<Item = u64>, prints_logs: bool) 
             *tally.excuses.entry(excuse).or_default() += 1;
         }
     }
-    tally.report()
+    tally.report(cap)
 }
 
 #[derive(Default)]
@@ -97,23 +92,19 @@ struct Tally {
 
 impl Tally {
     /// Prints the counts, and returns whether they are acceptable.
-    fn report(&self) -> bool {
+    fn report(&self, cap: Cap) -> bool {
         let cases = self.outcomes.values().sum::<u64>() + self.failed;
         for (outcome, count) in &self.outcomes {
             println!("{count:6} {outcome}");
         }
         println!("{:6} failed", self.failed);
-        for (excuse, count) in &self.excuses {
-            println!(
-                "{count:6} excused as {excuse:?}; more than {} fail the campaign",
-                excuse.cap(cases)
-            );
+        let mut has_passed = self.failed == 0;
+        for (&excuse, &count) in &self.excuses {
+            let cap = cap(excuse, cases);
+            println!("{count:6} excused as {excuse:?}; more than {cap} fail the campaign");
+            has_passed &= count <= cap;
         }
-        self.failed == 0
-            && self
-                .excuses
-                .iter()
-                .all(|(excuse, count)| *count <= excuse.cap(cases))
+        has_passed
     }
 }
 
@@ -128,7 +119,8 @@ mod tests {
             excuses: [(Excuse::JoinedTwin, excused)].into(),
             failed,
         };
-        assert!(tally(14, 0).report());
-        assert!(!tally(15, 0).report() && !tally(0, 1).report());
+        assert!((2..100).all(|cases| Excuse::Preempted.cap(cases) < cases));
+        assert!(tally(14, 0).report(&Excuse::cap));
+        assert!(!tally(15, 0).report(&Excuse::cap) && !tally(0, 1).report(&Excuse::cap));
     }
 }

@@ -28,10 +28,9 @@ pub enum Excuse {
 }
 
 impl Excuse {
-    /// How many of this many consecutive cases may have this excuse.
+    /// How many of this many consecutive cases may have this excuse. The margin for chance shrinks with the campaign, so
+    /// that the cap is below any number of cases but one.
     pub fn cap(self, cases: u64) -> u64 {
-        /// Chance dominates in a short campaign.
-        const SLACK: u64 = 4;
         let percent = match self {
             Excuse::Preempted => 20,
             Excuse::NotYetCompared | Excuse::Listed(_) => 13,
@@ -39,6 +38,6 @@ impl Excuse {
             Excuse::UnrefusableClone | Excuse::InterruptedRecovery => 3,
             Excuse::JoinedTwin | Excuse::RolledBackHalf => 1,
         };
-        SLACK + cases * percent / 100
+        (4 * cases * percent / 100).clamp(1, 4 + cases * percent / 100)
     }
 }

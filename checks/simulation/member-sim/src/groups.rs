@@ -7,6 +7,7 @@ mod operator;
 #[cfg(test)]
 mod scripts;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use tokio::time::sleep;
@@ -14,7 +15,6 @@ use tokio::time::sleep;
 pub use events::{Case, Event, Target};
 pub use operator::Remedy;
 
-use crate::Excuse;
 use crate::world::{Run, World, beside};
 use events::Past;
 use fleet::{AIMED, Fleet, GROUPS};
@@ -69,29 +69,28 @@ async fn scenario(fleet: &Fleet<'_>, case: Case, backups: &[Backup]) -> Result<V
         return Err("a group is not healthy after a rolling restart".into());
     }
     let [first, second] = case.events;
-    let strike = async |event, is_second: bool| match fleet.strike(event, &past).await {
-        Err(miss) if is_second || fleet.events_overlap.get() => {
-            let (other, _) = if is_second { first } else { second };
-            world.excuse(Excuse::Preempted, format!("after {other:?}, {miss}"));
-            Ok(())
-        }
-        result => result,
-    };
     if case.overlaps {
+        let settled_at = Cell::new(Duration::MAX);
+        let earlier = async {
+            let result = fleet.strike(first, &past).await;
+            // The hosts that it has restarted need an election.
+            settled_at.set(world.journal.now() + Duration::from_secs(3));
+            result
+        };
         let later = async {
             world.pause(1..12_000).await;
             world.pause_during_activity().await;
-            fleet.events_overlap.set(true);
-            strike(second, true).await
+            fleet.events_overlap.set(world.journal.now() < settled_at.get());
+            fleet.strike(second, &past).await
         };
-        let (one, other) = tokio::join!(biased; strike(first, false), later);
+        let (one, other) = tokio::join!(biased; earlier, later);
         fleet.events_overlap.set(false);
         one.and(other)?;
     } else {
-        strike(first, false).await?;
+        fleet.strike(first, &past).await?;
         world.pause(1..8000).await;
         fleet.check().await?;
-        strike(second, true).await?;
+        fleet.strike(second, &past).await?;
     }
     world.pause(500..4000).await;
     fleet.check().await?;
@@ -100,17 +99,12 @@ async fn scenario(fleet: &Fleet<'_>, case: Case, backups: &[Backup]) -> Result<V
         host.start();
     }
     sleep(SETTLING / 2).await;
-    if let Some(host) = fleet
-        .hosts
-        .iter()
-        .find(|host| host.is_running() == host.is_lost.get())
-    {
-        let what = if host.is_lost.get() {
-            "runs although it has lost its data"
-        } else {
-            "does not start"
-        };
-        return Err(format!("host {} {what}", host.id.0));
+    for host in &fleet.hosts {
+        match (host.is_running(), host.is_lost.get()) {
+            (true, true) => return Err(format!("host {} runs although it has lost its data", host.id.0)),
+            (false, false) => return Err(format!("host {} does not start", host.id.0)),
+            _ => {}
+        }
     }
     let mut remedies = Vec::new();
     for (group, backup) in GROUPS.into_iter().zip(backups) {

@@ -16,6 +16,12 @@ pub struct Entry {
     failure: String,
 }
 
+impl Entry {
+    fn covers(&self, check: &str, case: &str) -> bool {
+        self.check == check && (self.case == "*" || self.case == case)
+    }
+}
+
 /// The cases that must fail.
 #[derive(Debug)]
 pub struct KnownFailures(pub Vec<Entry>);
@@ -45,13 +51,17 @@ impl KnownFailures {
             }
             _ => panic!("checks/{FILE}: expected `check | case | failure | cause`: {line}"),
         };
-        KnownFailures(lines.map(entry).collect())
+        let entries = Vec::from_iter(lines.map(entry));
+        for it in &entries {
+            let count = entries.iter().filter(|by| by.covers(&it.check, &it.case)).count();
+            assert!(count == 1, "checks/{FILE} lists a case twice: {it:?}");
+        }
+        KnownFailures(entries)
     }
 
     /// The error says how the list would have to change.
     pub(crate) fn judge(&self, check: &str, seed: u64, failure: Option<&str>) -> Result<(), String> {
-        let is_case =
-            |entry: &&Entry| entry.check == check && (entry.case == "*" || entry.case.parse() == Ok(seed));
+        let is_case = |entry: &&Entry| entry.covers(check, &seed.to_string());
         let failure = failure.map(|text| text.replace(['|', '\n'], " "));
         match (self.0.iter().find(is_case), failure) {
             (None, None) => Ok(()),
@@ -79,6 +89,14 @@ mod tests {
             for failure in [None, Some("n1 lags"), Some("lost")] {
                 assert_eq!(known.judge(check, seed, failure).is_ok(), failure == expected);
             }
+        }
+    }
+
+    #[test]
+    fn a_case_is_listed_only_once() {
+        for (first, second) in [("1", "1"), ("1", "*"), ("*", "1"), ("*", "*")] {
+            let text = format!("a | {first} | lags | why\na | {second} | lost | why");
+            assert!(std::panic::catch_unwind(|| KnownFailures::parse(&text)).is_err());
         }
     }
 

@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use quorate_member_sim::campaign;
+use quorate_member_sim::{Excuse, campaign};
 
 const USAGE: &str = "usage: quorate-member-sim CAMPAIGN FIRST_SEED COUNT
 
@@ -19,7 +19,7 @@ fn main() -> ExitCode {
         && let (Ok(first), Ok(count @ 1..)) = (first.parse::<u64>(), count.parse::<u64>())
         && campaign::names().any(|known| known == name)
     {
-        let has_passed = campaign::run(name, first..first.saturating_add(count), count == 1);
+        let has_passed = campaign::run(name, first..first.saturating_add(count), &Excuse::cap, count == 1);
         return ExitCode::from(u8::from(!has_passed));
     }
     eprintln!("{USAGE}");

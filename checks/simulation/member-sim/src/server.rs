@@ -135,6 +135,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
 /// Lets the operator work until the cluster is healthy.
 async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
     let (mut remedies, mut tried) = (Vec::new(), Vec::new());
+    cluster.is_comparison_due.set(true);
     let outcome = loop {
         let mut health = cluster.wait_until_healthy(&cluster.members, SETTLING).await;
         cluster.scrub().await;

@@ -53,27 +53,24 @@ impl<T> Run<T> {
     /// The result of the scenario.
     ///
     /// # Panics
-    /// If a rule was violated. The message has `what` was run, and the end of the log.
+    /// If a rule was violated or excused. The message has `what` was run, and the end of the log.
     #[track_caller]
     pub fn expect_success(self, what: impl std::fmt::Display) -> T {
         let end = &self.log[self.log.len().saturating_sub(200)..];
-        self.result
-            .unwrap_or_else(|violation| panic!("{what}: {violation}\n{}", end.join("\n")))
+        match self.result {
+            Ok(value) if self.excuses.is_empty() => value,
+            Ok(_) => panic!("{what}: unexpected excuses: {:?}", self.excuses),
+            Err(violation) => panic!("{what}: {violation}\n{}", end.join("\n")),
+        }
     }
 
     /// Converts the result.
     pub fn map<U>(self, convert: impl FnOnce(T) -> U) -> Run<U> {
-        let Run {
-            result,
-            hash,
-            log,
-            excuses,
-        } = self;
         Run {
-            result: result.map(convert),
-            hash,
-            log,
-            excuses,
+            result: self.result.map(convert),
+            hash: self.hash,
+            log: self.log,
+            excuses: self.excuses,
         }
     }
 }
@@ -147,6 +144,15 @@ impl World {
     /// Records that a rule is not applied, and the facts that justify it.
     pub fn excuse(&self, excuse: Excuse, proof: String) {
         lock(&self.excuses).entry(excuse).or_insert(proof);
+    }
+
+    /// Reports that a fault or an operation has not taken place, unless the other one of its pair explains that.
+    pub fn missed(&self, miss: String, is_explained: bool) -> Result<(), String> {
+        if !is_explained {
+            return Err(miss);
+        }
+        self.excuse(Excuse::Preempted, miss);
+        Ok(())
     }
 
     /// The random numbers of the scenario.

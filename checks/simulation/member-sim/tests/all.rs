@@ -2,17 +2,28 @@
 
 use std::fmt::Display;
 
-use quorate_member_sim::{KnownFailures, Run, campaign, groups, server};
+use quorate_member_sim::{Excuse, KnownFailures, Run, campaign, groups, server};
 use quorate_testkit::campaign::{Seeds, first_seed, is_full, short_or_full};
 
-fn passed<T>(run: Run<T>, case: impl Display, seed: u64) -> T {
+fn passed<T>(mut run: Run<T>, case: impl Display, seed: u64, allowed: &[Excuse]) -> T {
+    run.excuses.retain(|excuse, _| !allowed.contains(excuse));
     run.expect_success(format!("{case}, seed {seed}"))
 }
 
 #[track_caller]
 fn check(name: &str, seeds: impl IntoIterator<Item = u64>) {
     assert!(
-        campaign::run(name, seeds, false),
+        campaign::run(name, seeds, &Excuse::cap, false),
+        "`{name}` has failed; see its output"
+    );
+}
+
+/// Selected seeds have no typical share of excuses. Each of `excuses` may be used by one case.
+#[track_caller]
+fn check_selected(name: &str, seeds: impl IntoIterator<Item = u64>, excuses: &[Excuse]) {
+    let cap = |excuse, _| excuses.iter().filter(|it| **it == excuse).count() as u64;
+    assert!(
+        campaign::run(name, seeds, &cap, false),
         "`{name}` has failed; see its output"
     );
 }
@@ -40,14 +51,14 @@ mod known_failures {
         let first = first_seed() as usize % cases.len().max(1);
         cases.rotate_left(first);
         cases.truncate(short_or_full(1, usize::MAX));
-        cases.retain(|(name, seed)| !campaign::run(name, [*seed], false));
+        cases.retain(|(name, seed)| !campaign::run(name, [*seed], &Excuse::cap, false));
         assert!(cases.is_empty(), "these do not fail as listed: {cases:?}");
     }
 
     #[test]
     fn scripts_end_as_listed() {
         for (name, _) in server::SCRIPTS {
-            check(name, 0..short_or_full(1, 4));
+            check_selected(name, 0..short_or_full(1, 4), &[]);
         }
     }
 }
@@ -64,6 +75,7 @@ mod servers {
         faults: [(Fault, Target); 2],
         overlaps: bool,
         seeds: impl IntoIterator<Item = u64>,
+        allowed: &[Excuse],
     ) -> Vec<Remedy> {
         let case = Case {
             faults,
@@ -73,7 +85,7 @@ mod servers {
         };
         seeds
             .into_iter()
-            .flat_map(|seed| passed(server::run(case, seed), case, seed))
+            .flat_map(|seed| passed(server::run(case, seed), case, seed, allowed))
             .collect()
     }
 
@@ -104,25 +116,25 @@ mod servers {
     /// A conflict with a former member stayed on record, and a cover from before a rollback never ended.
     #[test]
     fn pairs_that_once_failed_with_a_witness() {
-        check("witness", [462, 421]);
+        check_selected("witness", [462, 421], &[Excuse::NotYetCompared]);
     }
 
     /// A voter with a twin's directory reaches the twin's peers, a learner's address leads to a twin, and so does a wiped voter's.
     #[test]
     fn pairs_that_once_failed_with_a_twin() {
-        check("servers", [1679216809, 324, 233, 481]);
+        check_selected("servers", [1679216809, 324, 233, 481], &[Excuse::JoinedTwin]);
     }
 
     /// A member has an ID that the cluster does not know, a recovery is requested from an empty member, and only a
     /// learner has an intact store.
     #[test]
     fn pairs_that_once_named_no_remedy() {
-        check("servers", [2017, 2631426975, 2370, 6041]);
+        check_selected("servers", [2017, 2631426975, 2370, 6041], &[]);
     }
 
     #[test]
     fn the_alarm_ends_for_a_disk_that_was_full_only_during_a_repair() {
-        check("servers", [7960]);
+        check_selected("servers", [7960], &[]);
     }
 
     #[test]
@@ -142,7 +154,7 @@ mod servers {
             for seed in 0..4 {
                 let run = server::run(case, seed);
                 log.extend(run.log.clone());
-                passed(run, case, seed);
+                passed(run, case, seed, &[]);
                 if !is_full() && has_rejoined(&log) {
                     break;
                 }
@@ -160,16 +172,29 @@ mod servers {
 
     #[test]
     fn single_losses_need_no_operator() {
-        assert_eq!(run([(Wiped, Leader), (CorruptLog, Follower)], false, 0..1), []);
         assert_eq!(
-            run([(CorruptStore, Leader), (Diverged, Follower)], false, 0..1),
+            run([(Wiped, Leader), (CorruptLog, Follower)], false, 0..1, &[]),
+            []
+        );
+        assert_eq!(
+            run(
+                [(CorruptStore, Leader), (Diverged, Follower)],
+                false,
+                0..1,
+                &[Excuse::NotYetCompared]
+            ),
             []
         );
     }
 
     #[test]
     fn a_lost_majority_is_never_replaced_without_an_operator() {
-        let remedies = run([(Wiped, Majority), (PowerFailure, Same)], true, 0..2);
+        let remedies = run(
+            [(Wiped, Majority), (PowerFailure, Same)],
+            true,
+            0..2,
+            &[Excuse::DeletedFiles],
+        );
         assert!(
             remedies
                 .iter()
@@ -180,7 +205,12 @@ mod servers {
 
     #[test]
     fn rejected_data_does_not_start_again() {
-        run([(RolledBack, Majority), (Down, Same)], false, 0..4);
+        run(
+            [(RolledBack, Majority), (Down, Same)],
+            false,
+            0..4,
+            &[Excuse::DeletedFiles],
+        );
     }
 }
 
@@ -198,7 +228,7 @@ mod many_groups {
         };
         seeds
             .into_iter()
-            .for_each(|seed| drop(passed(groups::run(case, seed), case, seed)));
+            .for_each(|seed| drop(passed(groups::run(case, seed), case, seed, &[])));
     }
 
     #[test]

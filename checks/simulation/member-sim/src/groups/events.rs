@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::NodeId;
+use quorate::{GroupError, NodeId, ProposeError};
 use tokio::time::sleep;
 
 use super::fleet::{AIMED, Fleet, PATIENCE};
@@ -115,8 +115,7 @@ pub struct Past {
 }
 
 impl<'a> Fleet<'a> {
-    fn choose(&self, target: Target) -> Vec<&Host<'a>> {
-        let placement = self.placement(AIMED);
+    fn choose(&self, target: Target, placement: &[NodeId]) -> Vec<&Host<'a>> {
         let mut hosts = self.available();
         hosts.retain(|host| target == Target::All || placement.contains(&host.id));
         let leads = |host: &&Host| {
@@ -132,23 +131,37 @@ impl<'a> Fleet<'a> {
         }
     }
 
-    /// The error says why the event has not taken place.
+    /// Whether a fault has struck this host, and still affects it or has overlapped the other event.
+    fn is_impaired(&self, id: &NodeId) -> bool {
+        let (host, struck) = (self.host(*id), self.struck.borrow());
+        let lasts = host.groups().is_none() || host.is_lost.get() || host.volume.is_filled();
+        struck.contains(&(Event::CorruptState, *id))
+            || (lasts || self.events_overlap.get()) && struck.iter().any(|(_, it)| it == id)
+    }
+
+    /// Fails if the event does not take place, unless the other one has taken away something that it needs.
     pub async fn strike(&self, (event, target): (Event, Target), past: &Past) -> Result<(), String> {
-        let (world, mut hosts) = (self.world, self.choose(target));
+        let (world, placement) = (self.world, self.placement(AIMED));
+        let mut hosts = self.choose(target, &placement);
+        let has_candidates = !hosts.is_empty();
         if matches!(event, Event::Wiped | Event::RolledBack) {
             hosts.truncate(MAX_LOST - self.hosts.iter().filter(|host| host.is_lost.get()).count());
         }
         let ids: Vec<NodeId> = hosts.iter().map(|host| host.id).collect();
         world.journal.log("fault", &format!("{event:?} {ids:?}"));
+        if !matches!(event, Event::Move | Event::Recovery | Event::Restore) {
+            self.struck.borrow_mut().extend(ids.iter().map(|id| (event, *id)));
+        }
         let mut result = Ok(());
         match event {
             Event::Move | Event::Recovery | Event::Restore => {
-                return self
-                    .operate(event, past)
-                    .await
-                    .inspect_err(|_| self.has_failed_operation.set(true));
+                return self.operate(event, &placement, past).await;
             }
-            _ if hosts.is_empty() => return Err(format!("{event:?} finds no host")),
+            _ if hosts.is_empty() => {
+                // With candidates, the other event has reached `MAX_LOST`.
+                let is_explained = has_candidates || placement.iter().all(|id| self.is_impaired(id));
+                return world.missed(format!("{event:?} finds no host"), is_explained);
+            }
             Event::Down | Event::Restart => hosts.iter().for_each(|host| host.kill()),
             Event::FullDisk => hosts.iter().for_each(|host| host.volume.fill(Some(0))),
             Event::Isolated => self.isolate(&hosts).await,
@@ -194,7 +207,9 @@ impl<'a> Fleet<'a> {
                 host.start();
             }
         }
-        result
+        let is_moving = self.events_overlap.get() && self.operations.get() > 0;
+        let is_struck_twice = |id| self.struck.borrow().iter().filter(|(_, it)| it == id).count() > 1;
+        result.or_else(|miss| world.missed(miss, is_moving || ids.iter().all(is_struck_twice)))
     }
 
     pub async fn isolate(&self, hosts: &[&Host<'a>]) {
@@ -217,36 +232,65 @@ impl<'a> Fleet<'a> {
         hosts.iter().for_each(|host| host.lose_power());
     }
 
-    async fn operate(&self, event: Event, past: &Past) -> Result<(), String> {
+    async fn operate(&self, event: Event, placement: &[NodeId], past: &Past) -> Result<(), String> {
+        use GroupError::*;
+        self.operations.set(self.operations.get() + 1);
         let is_removed = event == Event::Restore && self.world.coin();
         if is_removed && let Some(through) = self.available().first() {
-            through
-                .call(Duration::from_secs(10), |groups| async move {
-                    groups.remove(AIMED).await
-                })
-                .await;
+            let removed = through.call(PATIENCE * 10, async |groups| groups.remove(AIMED).await);
+            removed.await;
         } else if event != Event::Move {
             // Hosts that an earlier fault has stopped come back, with what they had then.
             let stopped = Vec::from_iter(self.hosts.iter().filter(|host| !host.is_running()));
-            self.choose(Target::Majority).iter().for_each(|host| host.kill());
+            for host in self.choose(Target::Majority, &self.placement(AIMED)) {
+                host.kill();
+                self.struck.borrow_mut().push((Event::Down, host.id));
+            }
             sleep(Duration::from_secs(3)).await;
             stopped.iter().for_each(|host| host.start());
             sleep(Duration::from_secs(5)).await;
         }
+        let impaired = |ids: &[NodeId]| ids.iter().filter(|id| self.is_impaired(id)).count();
+        let all = Vec::from_iter(self.hosts.iter().map(|host| host.id));
+        let missed = |miss: String, is_explained: bool| {
+            self.has_failed_operation.set(true);
+            let lacks_catalog = impaired(&all) > MAX_LOST;
+            self.world.missed(miss, is_explained || lacks_catalog)
+        };
         let Some(through) = self.available().first().copied() else {
-            return Err(format!("{event:?} finds no host"));
+            return missed(format!("{event:?} finds no host"), false);
         };
+        let to = self.choose_hosts(through, AIMED);
         let outcome = match event {
-            Event::Move => self.relocate(through, AIMED).await,
-            Event::Recovery => self.recover(through, AIMED).await,
-            _ => self.restore(through, AIMED, &past.backup).await,
+            Event::Move => self.relocate(through, AIMED, to.clone()).await,
+            Event::Recovery => self.recover(through, AIMED, to.clone()).await,
+            _ => self.restore(through, AIMED, to.clone(), &past.backup).await,
         };
-        if !matches!(outcome, Some(Ok(()))) {
-            return Err(format!("{event:?} returns {outcome:?}"));
-        }
-        if event == Event::Move {
-            self.note_deletions(AIMED).await;
-        }
-        Ok(())
+        let is_explained = match &outcome {
+            Some(Ok(())) => {
+                if event == Event::Move {
+                    self.note_deletions(AIMED).await;
+                }
+                return Ok(());
+            }
+            // Two operations ask for different things.
+            _ if self.events_overlap.get() && self.operations.get() > 1 => true,
+            Some(Err(Stopped | Failed(..) | Snapshot(..))) => self.is_impaired(&through.id),
+            Some(Err(HostDown(host) | Undecided { host, .. } | Stuck { host, .. })) => self.is_impaired(host),
+            Some(Err(NoReplica(_))) => impaired(placement) == placement.len(),
+            Some(Err(HasQuorum(_))) => {
+                let now = self.placement(AIMED);
+                let running = now.iter().filter(|id| self.host(**id).is_running()).count();
+                2 * running > now.len() && !self.struck.borrow().is_empty()
+            }
+            // The catalog's leader may have failed with the request.
+            Some(Err(Unavailable(error))) => !matches!(error, ProposeError::NotDone(_)) && impaired(&all) > 0,
+            None | Some(Err(NoQuorum(_) | Unfinished(..))) => {
+                let lacks_majority = event == Event::Move && 2 * impaired(placement) >= placement.len();
+                lacks_majority || to.voters.iter().any(|id| self.is_impaired(id))
+            }
+            Some(Err(_)) => false,
+        };
+        missed(format!("{event:?} returns {outcome:?}"), is_explained)
     }
 }

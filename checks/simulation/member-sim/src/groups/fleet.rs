@@ -7,6 +7,7 @@ use std::time::Duration;
 use quorate::{GroupId, NodeId};
 use tokio::time::{Instant, sleep};
 
+use super::Event;
 use super::host::{HOSTS, Host};
 use crate::marker::{self, Markers};
 use crate::world::{World, lock};
@@ -30,6 +31,10 @@ pub struct Fleet<'a> {
     pub has_failed_operation: Cell<bool>,
     /// Whether two events are in progress together.
     pub events_overlap: Cell<bool>,
+    /// The hosts that each fault has struck.
+    pub struck: RefCell<Vec<(Event, NodeId)>>,
+    /// The number of operations among the events so far.
+    pub operations: Cell<usize>,
     counter: Cell<u32>,
 }
 
@@ -43,6 +48,8 @@ impl<'a> Fleet<'a> {
             traffic: tokio::sync::Mutex::default(),
             has_failed_operation: Cell::new(false),
             events_overlap: Cell::new(false),
+            struck: RefCell::default(),
+            operations: Cell::new(0),
             counter: Cell::new(0),
         }
     }

@@ -3,7 +3,7 @@
 use std::io::{Cursor, Read};
 use std::time::Duration;
 
-use quorate::{GroupError, GroupId, LogId, NodeId, ReplicaSet, ReplicaState};
+use quorate::{GroupError, GroupId, LogId, NodeId, ProposeError, ReplicaSet, ReplicaState};
 use tokio::time::sleep;
 
 use super::fleet::{Fleet, PATIENCE};
@@ -92,22 +92,15 @@ impl<'a> Fleet<'a> {
         outcome
     }
 
-    pub async fn relocate(&self, through: &Host<'a>, group: GroupId) -> Outcome {
-        let hosts = self.choose_hosts(through, group);
+    pub async fn relocate(&self, through: &Host<'a>, group: GroupId, hosts: ReplicaSet) -> Outcome {
         self.log("moves", group, through, &hosts);
-        self.log_outcome(
-            through
-                .call(
-                    CALL,
-                    |groups| async move { groups.set_replicas(group, hosts).await },
-                )
-                .await,
-        )
+        let moved = through.call(CALL, async move |groups| groups.set_replicas(group, hosts).await);
+        self.log_outcome(moved.await)
     }
 
     /// A recovery must keep every acknowledged write that a running replica has applied.
-    pub async fn recover(&self, through: &Host<'a>, group: GroupId) -> Outcome {
-        let (hosts, _turn) = (self.choose_hosts(through, group), self.traffic.lock().await);
+    pub async fn recover(&self, through: &Host<'a>, group: GroupId, hosts: ReplicaSet) -> Outcome {
+        let _turn = self.traffic.lock().await;
         self.log("recovers", group, through, &hosts);
         let mut applied = Vec::new();
         for host in self.available() {
@@ -139,12 +132,7 @@ impl<'a> Fleet<'a> {
         self.log_outcome(result)
     }
 
-    pub async fn restore(&self, through: &Host<'a>, group: GroupId, backup: &Backup) -> Outcome {
-        self.restore_to(through, group, self.choose_hosts(through, group), backup)
-            .await
-    }
-
-    pub async fn restore_to(
+    pub async fn restore(
         &self,
         through: &Host<'a>,
         group: GroupId,
@@ -195,10 +183,11 @@ impl<'a> Fleet<'a> {
                 next = Remedy::Restore;
             }
             remedies.push(next);
+            let hosts = self.choose_hosts(through, group);
             let outcome = match next {
-                Remedy::Move => self.relocate(through, group).await,
-                Remedy::Recover => self.recover(through, group).await,
-                Remedy::Restore => self.restore(through, group, backup).await,
+                Remedy::Move => self.relocate(through, group, hosts).await,
+                Remedy::Recover => self.recover(through, group, hosts).await,
+                Remedy::Restore => self.restore(through, group, hosts, backup).await,
             };
             next = match outcome {
                 Some(Err(GroupError::NoQuorum(_))) => Remedy::Recover,
@@ -221,6 +210,7 @@ fn may_have_happened(outcome: &Outcome) -> bool {
         Some(Err(HasQuorum(_)
             | NoReplica(_)
             | Undecided { .. }
+            | Unavailable(ProposeError::NotDone(_))
             | HostDown(_)
             | Refused(_)))
     )

@@ -5,8 +5,10 @@ use std::time::Duration;
 use quorate::{NodeId, ReplicaSet};
 use tokio::time::sleep;
 
+use super::events::Past;
 use super::fleet::{AIMED, Fleet};
-use super::{SETTLING, create_groups};
+use super::{Event, SETTLING, Target, create_groups};
+use crate::Excuse;
 use crate::world::{Countdown, World};
 
 #[test]
@@ -41,7 +43,8 @@ fn a_recovery_prefers_a_newer_term_to_a_longer_log() {
             "{longer} and {shorter}"
         );
 
-        fleet.recover(newer, AIMED).await.unwrap().unwrap();
+        let to = fleet.choose_hosts(newer, AIMED);
+        fleet.recover(newer, AIMED, to).await.unwrap().unwrap();
         fleet.required.replace(writes);
         assert!(fleet.becomes_healthy(AIMED, SETTLING).await);
         fleet.check().await
@@ -67,7 +70,7 @@ fn a_restored_group_survives_a_power_failure() {
                 only_names: true,
             });
             fleet
-                .restore_to(host, AIMED, ReplicaSet::new([host.id]), &backup)
+                .restore(host, AIMED, ReplicaSet::new([host.id]), &backup)
                 .await;
             host.lose_power();
             host.start();
@@ -99,5 +102,25 @@ fn a_restored_group_survives_a_power_failure() {
         );
         Ok(())
     });
+    run.expect_success(0);
+}
+
+#[test]
+fn a_failed_operation_needs_a_fault_that_explains_it() {
+    let mut run = World::run(0, async |world| {
+        let fleet = Fleet::new(world);
+        let past = Past {
+            backup: create_groups(&fleet).await?.remove(0),
+            copies: Vec::new(),
+        };
+        fleet.strike((Event::Down, Target::Follower), &past).await?;
+        let through = fleet.available()[0];
+        let removed = through.call(SETTLING, async |groups| groups.remove(AIMED).await);
+        removed.await.unwrap().unwrap();
+        assert!(fleet.strike((Event::Move, Target::All), &past).await.is_err());
+        fleet.strike((Event::Down, Target::All), &past).await?;
+        fleet.strike((Event::Move, Target::All), &past).await
+    });
+    assert!(run.excuses.remove(&Excuse::Preempted).is_some());
     run.expect_success(0);
 }

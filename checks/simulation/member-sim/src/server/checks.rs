@@ -12,10 +12,11 @@ use quorate_replica::{Caller, files};
 use quorate_testkit::linearizability::{Call, Op, is_linearizable};
 use tokio::time::sleep;
 
-use super::clients::{Read, Rows};
-use super::cluster::{Cluster, report};
+use super::clients::{Fork, Read, Rows};
+use super::cluster::{Cluster, PATIENCE, report};
 use super::faults::WRONG;
 use super::machine::Machine;
+use super::operator::has_corrupt_alarm;
 use super::reproducers::DISPUTED_READ;
 use super::serve::DATA;
 use crate::Excuse;
@@ -47,14 +48,30 @@ fn search(calls: &[Call<Bytes>]) -> Option<bool> {
     )
 }
 
+impl Fork {
+    fn explains_loss(&self, missing: &Markers) -> bool {
+        missing.is_disjoint(&self.common) && missing.iter().all(|it| u64::from(*it) < self.span.end)
+    }
+
+    /// Reads may see either history until the register is overwritten after the fork. All others must be linearizable.
+    fn explains_calls(&self, calls: &[Call<Bytes>]) -> bool {
+        let is_write = |call: &Call<Bytes>| matches!(call.op, Op::Write(_));
+        let later = calls.iter().filter(|it| is_write(it) && it.begin > self.span.end);
+        let overwritten = later.filter_map(|it| it.end).min().unwrap_or(u64::MAX);
+        let mut calls = calls.to_vec();
+        calls.retain(|it| is_write(it) || it.end < Some(self.span.start) || it.begin > overwritten);
+        search(&calls) == Some(true)
+    }
+}
+
 impl Cluster<'_> {
     /// Reports that the clients have not seen a single history, unless no member could have prevented that.
-    fn inconsistent(&self, violation: String) -> Result<(), String> {
-        let Some(proof) = &*self.unrefusable_clone.borrow() else {
-            return Err(violation);
+    fn inconsistent(&self, violation: String, explains: impl Fn(&Fork) -> bool) -> Result<(), String> {
+        let proof = match &*self.ledger.fork.borrow() {
+            Some(fork) if explains(fork) => format!("{}; {violation}", fork.proof),
+            _ => return Err(violation),
         };
-        self.world
-            .excuse(Excuse::UnrefusableClone, format!("{proof}; {violation}"));
+        self.world.excuse(Excuse::UnrefusableClone, proof);
         Ok(())
     }
 
@@ -111,10 +128,10 @@ impl Cluster<'_> {
                 };
                 let missing = &earlier.1 - &numbers(&rows);
                 if !missing.is_empty() {
-                    self.inconsistent(format!(
-                        "a read from {} lacks the writes {missing:?}, which {} had seen",
-                        machine.label, earlier.0
-                    ))?;
+                    let (label, seer) = (&machine.label, &earlier.0);
+                    let what =
+                        format!("a read from {label} lacks the writes {missing:?}, which {seer} had seen");
+                    self.inconsistent(what, |fork| fork.explains_loss(&missing))?;
                 }
                 if let Some(row) = rows
                     .iter()
@@ -127,39 +144,56 @@ impl Cluster<'_> {
                 machines.push(machine);
             }
         }
-        self.check_wrong_values(&answers)
+        if !answers.values().flat_map(Rows::values).any(|it| is_wrong(it)) {
+            return Ok(());
+        }
+        // The last comparison may have failed, or skipped a member.
+        let is_skipped = |it: &&Rc<Machine>| !self.compared.borrow().contains_key(&it.label);
+        if self.is_comparison_due.get()
+            && let Some(machine) = machines.iter().find(is_skipped)
+        {
+            let failed = |why| {
+                format!(
+                    "a wrong value is served, and {} cannot compare: {why}",
+                    machine.label
+                )
+            };
+            self.compare_through(machine).await.map_err(failed)?;
+            self.world
+                .excuse(Excuse::NotYetCompared, format!("{} was skipped", machine.label));
+            return Box::pin(self.check_answers()).await;
+        }
+        let mut alarmed = Vec::new();
+        for machine in machines {
+            let has_differed = self.compared.borrow().get(&machine.label) == Some(&true);
+            if has_differed && machine.call(PATIENCE, has_corrupt_alarm).await == Some(true) {
+                alarmed.push(machine.label.clone());
+            }
+        }
+        self.check_wrong_values(&answers, &alarmed)
     }
 
     /// A falsified value has valid checksums, so only a comparison with other stores can expose it.
-    fn check_wrong_values(&self, answers: &BTreeMap<String, Rows>) -> Result<(), String> {
+    fn check_wrong_values(&self, answers: &BTreeMap<String, Rows>, alarmed: &[String]) -> Result<(), String> {
         let compared = self.compared.borrow();
         for (label, rows) in answers {
             let Some((number, value)) = rows.iter().find(|(_, value)| is_wrong(value)) else {
                 continue;
             };
             let what = format!("{label} serves a wrong value");
-            let Some(has_differed) = compared.get(label) else {
-                self.world.excuse(Excuse::NotYetCompared, what);
-                continue;
-            };
             let agrees = |other: &String| Some(answers.get(other)?.get(number)? == value);
-            let votes = self
-                .voters()
-                .iter()
-                .filter(|it| agrees(&it.label) == Some(true))
-                .count();
-            let is_disputed = *has_differed || compared.keys().any(|other| agrees(other) == Some(false));
-            if !is_disputed || 2 * votes > self.voters().len() {
-                self.world
-                    .excuse(Excuse::NotOutvoted, format!("{what}, which {votes} voters have"));
-            } else if compared.values().all(|has_differed| *has_differed) {
-                self.world.excuse(
-                    Excuse::Listed(DISPUTED_READ),
-                    format!("{what} after an undecided comparison"),
-                );
-            } else {
-                return Err(format!("{what} after a comparison"));
-            }
+            let votes = self.voters().iter().filter(|it| agrees(&it.label) == Some(true));
+            let is_disputed = compared.keys().any(|other| agrees(other) == Some(false));
+            let is_undecided = compared.values().all(|has_differed| *has_differed);
+            let excuse = match compared.get(label) {
+                None => Excuse::NotYetCompared,
+                Some(_) if is_undecided && alarmed.contains(label) => Excuse::Listed(DISPUTED_READ),
+                Some(_) if !is_undecided && 2 * votes.count() > self.voters().len() => Excuse::NotOutvoted,
+                Some(false) if !is_disputed => Excuse::NotOutvoted,
+                Some(_) => return Err(format!("{what} after a comparison")),
+            };
+            self.world
+                .excuse(excuse, format!("{what}; stores that differed: {compared:?}"));
         }
         Ok(())
     }
@@ -182,17 +216,28 @@ impl Cluster<'_> {
     }
 
     pub async fn compare(&self) {
-        let Some(leader) = self.leader() else { return };
-        let compared = leader.call(Duration::from_secs(20), |replica| async move {
+        self.compared.take();
+        if let Some(leader) = self.leader() {
+            // `check_answers` requires a result if it finds a wrong value.
+            let _ = self.compare_through(&leader).await;
+        }
+    }
+
+    async fn compare_through(&self, machine: &Machine<'_>) -> Result<(), String> {
+        let response = machine.call(Duration::from_secs(20), |replica| async move {
             let root = replica.cluster().authorize_root(&Caller::default()).await?;
             replica.cluster().compare_keys(&root).await
         });
-        if let Some(Ok(comparison)) = compared.await {
-            let verdict = |name: &String| (name.clone(), comparison.different.contains(name));
-            self.compared
-                .replace(comparison.compared.iter().map(verdict).collect());
-        }
+        let response = response.await;
         sleep(Duration::from_secs(1)).await;
+        let result = response.ok_or("no response")?.map_err(|it| it.to_string())?;
+        let (mut compared, differs) = (self.compared.borrow_mut(), |name| {
+            result.different.contains(&name)
+        });
+        compared.extend(result.compared.iter().map(|it| (it.clone(), differs(it.clone()))));
+        // A clone takes part under the name of its original.
+        compared.insert(machine.label.clone(), differs(machine.name()));
+        Ok(())
     }
 
     /// A member that has copied a diverged store keeps its former data, since no comparison can have confirmed the copy.
@@ -203,12 +248,8 @@ impl Cluster<'_> {
             .iter()
             .filter(|machine| machine.label != diverged.label)
         {
-            let last = report(machine).await.and_then(|report| {
-                report
-                    .repairs
-                    .into_iter()
-                    .rfind(|it| it.kind == RepairKind::Identity)
-            });
+            let repairs = report(machine).await.map(|it| it.repairs).unwrap_or_default();
+            let last = repairs.iter().rfind(|it| it.kind == RepairKind::Identity);
             let is_finished = last.is_some_and(|repair| repair.finished.is_some());
             let rows = self.ledger.read(machine, Read::Local).await.unwrap_or_default();
             if is_finished && rows.values().any(|value| is_wrong(value)) {
@@ -233,11 +274,12 @@ impl Cluster<'_> {
             ledger.acknowledged_at_home.borrow().clone(),
         );
         let (mut present, mut rows) = (self.idle_markers(), Rows::new());
+        let read = async |machine: &Machine<'_>, kind| {
+            let rows = ledger.read(machine, kind).await;
+            rows.ok_or("a healthy member serves no read")
+        };
         if is_healthy {
-            rows = ledger
-                .read(&self.members[0], Read::Linearizable)
-                .await
-                .ok_or("a healthy member serves no read")?;
+            rows = read(&self.members[0], Read::Linearizable).await?;
         }
         for machine in self.all_machines() {
             let is_member = self.members.iter().any(|member| Rc::ptr_eq(member, &machine));
@@ -245,10 +287,7 @@ impl Cluster<'_> {
                 present.extend(machine.volume.markers());
                 continue;
             }
-            let own = ledger
-                .read(&machine, Read::Local)
-                .await
-                .ok_or("a healthy member serves no read")?;
+            let own = read(&machine, Read::Local).await?;
             if let Some((number, _)) = own
                 .iter()
                 .find(|(number, value)| rows.get(number).is_some_and(|first| first != value))
@@ -264,13 +303,8 @@ impl Cluster<'_> {
                 .ok_or("a healthy member gives no report")?
                 .kept;
             let is_kept = |name: &str| name == REPLACED || kept.iter().any(|kept| kept.path.ends_with(name));
-            present.extend(
-                machine
-                    .volume
-                    .copy(DATA)
-                    .iter()
-                    .flat_map(|data| data.markers(&is_kept)),
-            );
+            let data = machine.volume.copy(DATA);
+            present.extend(data.iter().flat_map(|data| data.markers(&is_kept)));
         }
         let served: Markers = rows.values().filter_map(|value| marker::parse(value)).collect();
         let lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
@@ -291,14 +325,17 @@ impl Cluster<'_> {
                     format!("one of two voters has copied {missing:?} from the other"),
                 );
             } else {
-                self.inconsistent(format!(
-                    "the writes {missing:?} are not served, although a majority has kept its data"
-                ))?;
+                let what =
+                    format!("the writes {missing:?} are not served, although a majority has kept its data");
+                self.inconsistent(what, |fork| fork.explains_loss(&missing))?;
             }
         }
         match search(&ledger.calls.borrow()) {
             Some(true) => Ok(()),
-            Some(false) => self.inconsistent("the calls on the register are not linearizable".into()),
+            Some(false) => self
+                .inconsistent("the calls on the register are not linearizable".into(), |fork| {
+                    fork.explains_calls(&ledger.calls.borrow())
+                }),
             None => Err("the search for a linearization is exhausted".into()),
         }
     }
@@ -323,26 +360,54 @@ mod tests {
     }
 
     #[test]
-    fn after_a_comparison_a_wrong_value_needs_a_majority() {
-        let run = World::run(0, async |world| {
-            let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
-            let names = || cluster.members.iter().map(|machine| machine.name());
-            let check = |values: [&'static str; VOTERS]| {
-                let rows = values.map(|value| Rows::from([(0, value.into())]));
-                cluster.check_wrong_values(&names().zip(rows).collect())
-            };
-            check([WRONG, "right", "right"])?;
-            cluster
-                .compared
-                .replace(names().map(|name| (name, false)).collect());
-            assert!(check([WRONG, "right", "right"]).is_err());
-            check([WRONG, WRONG, "right"])
-        });
-        assert!(
-            run.excuses
-                .keys()
-                .eq(&[Excuse::NotYetCompared, Excuse::NotOutvoted])
+    fn a_fork_explains_only_what_happened_during_it() {
+        let fork = Fork {
+            proof: String::new(),
+            common: [1].into(),
+            span: 10..20,
+        };
+        assert_eq!(
+            [1, 15, 20].map(|write| fork.explains_loss(&[write].into())),
+            [false, true, false]
         );
-        run.expect_success(0);
+        let call = |begin, op| Call {
+            begin,
+            end: Some(begin + 1),
+            op,
+        };
+        let write = |begin| call(begin, Op::Write("value".into()));
+        let explains_stale_read = |at| fork.explains_calls(&[write(0), write(30), call(at, Op::Read(None))]);
+        assert_eq!(
+            [5, 15, 25, 35].map(explains_stale_read),
+            [false, true, true, false]
+        );
+    }
+
+    #[test]
+    fn after_a_comparison_a_wrong_value_needs_a_majority_or_the_listed_alarm() {
+        let listed = Some(Excuse::Listed(DISPUTED_READ));
+        for (wrong, differed, has_alarm, expected) in [
+            (1, &[][..], false, Some(Excuse::NotYetCompared)),
+            (1, &[false; 3], false, None),
+            (1, &[true, false, false], true, None),
+            (2, &[false, false, true], false, Some(Excuse::NotOutvoted)),
+            (1, &[true; 3], false, None),
+            (2, &[true; 3], false, None),
+            (1, &[true; 3], true, listed),
+            (2, &[true; 3], true, listed),
+        ] {
+            let run = World::run(0, async |world| {
+                let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
+                let names = || cluster.members.iter().map(|machine| machine.name());
+                let rows = (0..).map(|at| Rows::from([(0, if at < wrong { WRONG } else { "right" }.into())]));
+                cluster
+                    .compared
+                    .replace(names().zip(differed.iter().copied()).collect());
+                let alarmed = Vec::from_iter(names().filter(|_| has_alarm));
+                cluster.check_wrong_values(&names().zip(rows).collect(), &alarmed)
+            });
+            assert_eq!(run.result.is_ok(), expected.is_some(), "{wrong}, {differed:?}");
+            assert!(run.excuses.into_keys().eq(expected), "{wrong}, {differed:?}");
+        }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_kv::{PutRequest, RangeRequest};
@@ -25,6 +26,15 @@ pub enum Read {
     Local,
 }
 
+/// The time in which a clone ran that could not be refused, so that two histories may exist.
+pub struct Fork {
+    pub proof: String,
+    /// The writes that were acknowledged before it.
+    pub common: Markers,
+    /// In the numbers of the calls.
+    pub span: Range<u64>,
+}
+
 #[derive(Default)]
 pub struct Ledger {
     /// Numbers the writes, and orders the calls.
@@ -39,6 +49,7 @@ pub struct Ledger {
     pub falsified: RefCell<Markers>,
     /// The calls on the register.
     pub calls: RefCell<Vec<Call<Bytes>>>,
+    pub fork: RefCell<Option<Fork>>,
 }
 
 pub fn put(number: u32, value: Bytes) -> PutRequest {
@@ -91,6 +102,12 @@ impl Ledger {
         self.counter.replace(self.counter.get() + 1)
     }
 
+    pub fn begin_fork(&self, proof: String) {
+        let (common, mut fork) = (self.acknowledged.borrow().clone(), self.fork.borrow_mut());
+        let span = self.counter.get().into()..u64::MAX;
+        fork.get_or_insert(Fork { proof, common, span }).span.end = u64::MAX;
+    }
+
     pub async fn read(&self, machine: &Machine<'_>, read: Read) -> Option<Rows> {
         let rows = fetch(machine, all_keys(), read).await?.into_iter();
         Some(rows.map(|row| (number_of(&row.key), row.value)).collect())
@@ -98,43 +115,20 @@ impl Ledger {
 
     async fn use_register(&self, machine: &Machine<'_>, writes: bool) {
         let (begin, key) = (u64::from(self.next()), Bytes::from(REGISTER));
+        let record = |op, end| self.calls.borrow_mut().push(Call { begin, end, op });
+        let range = RangeRequest {
+            key: key.clone(),
+            ..RangeRequest::default()
+        };
         if writes {
-            let value = Bytes::from(begin.to_string());
-            let at = self.calls.borrow().len();
-            self.calls.borrow_mut().push(Call {
-                begin,
-                end: None,
-                op: Op::Write(value.clone()),
-            });
-            if send(
-                machine,
-                PutRequest {
-                    key,
-                    value,
-                    ..PutRequest::default()
-                },
-            )
-            .await
-            .is_ok()
-            {
+            let (value, at) = (Bytes::from(begin.to_string()), self.calls.borrow().len());
+            record(Op::Write(value.clone()), None);
+            if send(machine, PutRequest { key, ..put(0, value) }).await.is_ok() {
                 self.calls.borrow_mut()[at].end = Some(self.next().into());
             }
-        } else if let Some(rows) = fetch(
-            machine,
-            RangeRequest {
-                key,
-                ..RangeRequest::default()
-            },
-            Read::Linearizable,
-        )
-        .await
-        {
-            let op = Op::Read(rows.into_iter().next().map(|row| row.value));
-            self.calls.borrow_mut().push(Call {
-                begin,
-                end: Some(self.next().into()),
-                op,
-            });
+        } else if let Some(rows) = fetch(machine, range, Read::Linearizable).await {
+            let value = rows.into_iter().next().map(|row| row.value);
+            record(Op::Read(value), Some(self.next().into()));
         }
     }
 }
@@ -144,6 +138,11 @@ impl Cluster<'_> {
     pub async fn write(&self, machine: &Machine<'_>) -> Result<u32, String> {
         let ledger = &self.ledger;
         let number = ledger.next();
+        if let Some(fork) = &mut *ledger.fork.borrow_mut()
+            && !self.clones.borrow().iter().any(|clone| clone.is_running())
+        {
+            fork.span.end = fork.span.end.min(number.into());
+        }
         send(machine, put(number, marker::value(number))).await?;
         ledger.acknowledged.borrow_mut().insert(number);
         ledger

@@ -41,8 +41,8 @@ pub struct Cluster<'a> {
     pub recovered_from: RefCell<BTreeSet<u64>>,
     /// The members in the last comparison, and whether each differed. A fault or a remedy makes it obsolete.
     pub compared: RefCell<BTreeMap<String, bool>>,
-    /// The proof that some clone could not be refused, so that two histories may exist.
-    pub unrefusable_clone: RefCell<Option<String>>,
+    /// The faults are over, so a store that serves can be compared.
+    pub is_comparison_due: Cell<bool>,
     pub ledger: Ledger,
     /// Whether the faults so far are within Raft's assumptions, so that no acknowledged write may be missing.
     pub is_lossless: Cell<bool>,
@@ -84,7 +84,7 @@ impl<'a> Cluster<'a> {
             shelf: RefCell::default(),
             recovered_from: RefCell::default(),
             compared: RefCell::default(),
-            unrefusable_clone: RefCell::default(),
+            is_comparison_due: Cell::default(),
             ledger: Ledger::default(),
             is_lossless: Cell::new(true),
         }

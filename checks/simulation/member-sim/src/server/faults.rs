@@ -110,13 +110,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade) => was_struck && fault == Diverged,
             _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
         };
-        if !is_explained {
-            return Err(miss);
-        }
-        self.cluster
-            .world
-            .excuse(Excuse::Preempted, format!("after {earlier:?}, {miss}"));
-        Ok(())
+        self.cluster.world.missed(miss, is_explained)
     }
 
     async fn carry_out(&self, fault: Fault, targets: &Machines<'a>) -> Result<(), String> {
@@ -308,9 +302,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             flags.members.insert(flags.name.clone(), address.clone());
         }
         if let Some(why) = self.why_unrefusable(original, &address) {
-            cluster
-                .unrefusable_clone
-                .replace(Some(format!("{} {why}", original.label)));
+            cluster.ledger.begin_fork(format!("{} {why}", original.label));
         }
         let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
         clone.address = address;
@@ -340,6 +332,7 @@ impl<'a> Cluster<'a> {
     /// Makes a member's address lead to its twin, and the twin's to the member; or ends that.
     pub fn cross_routes(&self, machine: &Machine<'a>, is_crossed: bool) {
         let has_joined = self.members.iter().any(|member| self.has_joined_twin(member));
+        machine.is_crossed.set(is_crossed);
         self.has_met_twin.set(is_crossed || has_joined);
         for (site, other) in [(HOME, AWAY), (AWAY, HOME)] {
             self.world

@@ -30,6 +30,8 @@ pub struct Machine<'a> {
     pub was_falsified: Cell<bool>,
     /// Its present directory is that of a member of the second cluster.
     pub is_foreign: Cell<bool>,
+    /// Its address leads to the second cluster.
+    pub is_crossed: Cell<bool>,
     current: RefCell<Option<Started>>,
     /// The ID under which its present directory must never start again, by repair rule 1.
     forbidden: Cell<Option<Identity>>,
@@ -56,6 +58,7 @@ impl<'a> Machine<'a> {
             is_falsified: Cell::default(),
             was_falsified: Cell::default(),
             is_foreign: Cell::default(),
+            is_crossed: Cell::default(),
             current: RefCell::default(),
             forbidden: Cell::default(),
             replaced_at: Cell::default(),
@@ -94,15 +97,10 @@ impl<'a> Machine<'a> {
             .journal
             .log(&self.label, &format!("process starts: {options}"));
         let started = Started {
-            process,
-            port,
-            shared,
+            process: process.clone(),
+            port: port.clone(),
+            shared: shared.clone(),
         };
-        let Started {
-            process,
-            port,
-            shared,
-        } = started.clone();
         drop(started.process.run(async move {
             if let Err(exit) = serve(flags, port, &shared).await
                 && process.is_alive()

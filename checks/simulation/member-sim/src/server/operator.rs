@@ -4,15 +4,17 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::WitnessProblem;
 use quorate::recover::Recovery;
+use quorate::{NodeId, WitnessProblem};
 use quorate_admin::repair::{ConflictKind, RepairState};
 use quorate_kv::{AlarmAction, AlarmKind};
-use quorate_replica::{Caller, Lifecycle, recover};
+use quorate_replica::{Caller, Lifecycle, Replica, recover};
 use tokio::time::sleep;
 
+use self::Remedy::*;
 use super::CURRENT_LEVEL;
 use super::cluster::{Cluster, Machines, PATIENCE, report};
 use super::machine::Machine;
@@ -25,8 +27,10 @@ pub enum Remedy {
     Start,
     /// Free space on a member's disk.
     FreeSpace,
-    /// Correct the DNS, mount the right volumes, and stop clones.
-    CheckEnvironment,
+    /// Correct the peer addresses that lead to other processes.
+    CheckAddresses,
+    /// Mount each member's own volume.
+    CheckVolumes,
     /// Restart a member with the release that the others run.
     Upgrade,
     /// Delete the witness's record, which is of the cluster from before a recovery.
@@ -54,61 +58,50 @@ pub enum Remedy {
 }
 
 /// The words by which a message names a remedy.
-const ADVICE: [(&str, Remedy); 27] = [
-    ("no storage space", Remedy::FreeSpace),
-    ("disk is full", Remedy::FreeSpace),
-    ("disk is too full", Remedy::FreeSpace),
-    ("cluster ID mismatch", Remedy::CheckEnvironment),
-    ("another cluster", Remedy::CheckEnvironment),
-    ("use another data directory", Remedy::CheckEnvironment),
-    ("still connected to the leader", Remedy::CheckEnvironment),
-    ("does not reach this process", Remedy::CheckEnvironment),
-    (
-        "Check which process the peer address leads to",
-        Remedy::CheckEnvironment,
-    ),
-    ("Check the peer URLs", Remedy::CheckEnvironment),
-    ("upgrade it to the release", Remedy::Upgrade),
-    ("use another data directory", Remedy::MoveAway),
-    ("move it away", Remedy::MoveAway),
-    ("move that directory away", Remedy::MoveAway),
-    ("restart it with an empty data directory", Remedy::MoveAway),
-    ("only if rejoining is enabled", Remedy::Rejoin),
-    ("add it again", Remedy::AddAgain),
-    ("has no member with this peer address", Remedy::AddAgain),
-    ("If another process runs as this member", Remedy::StopClone),
-    ("recover from another survivor", Remedy::RecoverFromAnother),
+const ADVICE: [(&str, Remedy); 28] = [
+    ("no storage space", FreeSpace),
+    ("disk is full", FreeSpace),
+    ("disk is too full", FreeSpace),
+    ("which process the address leads to", CheckAddresses),
+    ("which process the peer address leads to", CheckAddresses),
+    ("does not reach this process", CheckAddresses),
+    ("Check the peer URLs", CheckAddresses),
+    ("how their data directories were created", CheckVolumes),
+    ("which data directory is mounted", CheckVolumes),
+    ("use another data directory", CheckVolumes),
+    ("still connected to the leader", StopClone),
+    ("upgrade it to the release", Upgrade),
+    ("use another data directory", MoveAway),
+    ("move it away", MoveAway),
+    ("move that directory away", MoveAway),
+    ("restart it with an empty data directory", MoveAway),
+    ("only if rejoining is enabled", Rejoin),
+    ("add it again", AddAgain),
+    ("has no member with this peer address", AddAgain),
+    ("If another process runs as this member", StopClone),
+    ("recover from another survivor", RecoverFromAnother),
     // It continues: "if no other member has the data, `quorate salvage` saves what is intact".
-    (
-        "--recover-from: the log cannot be opened",
-        Remedy::RecoverFromAnother,
-    ),
-    ("--recover-from: the log cannot be opened", Remedy::RestoreBackup),
-    ("recover its data directory offline", Remedy::RecoverFromAnother),
-    ("histories are unrelated", Remedy::DiscardStranger),
-    (
-        "If the cluster serves without this member",
-        Remedy::DiscardStranger,
-    ),
-    ("recover from an intact member", Remedy::ChooseStore),
-    ("restore a backup", Remedy::RestoreBackup),
+    ("--recover-from: the log cannot be opened", RecoverFromAnother),
+    ("--recover-from: the log cannot be opened", RestoreBackup),
+    ("recover its data directory offline", RecoverFromAnother),
+    ("histories are unrelated", DiscardStranger),
+    ("If the cluster serves without this member", DiscardStranger),
+    ("recover from an intact member", ChooseStore),
+    ("restore a backup", RestoreBackup),
 ];
 
 fn advice(message: &str, flags: &Flags) -> Vec<Remedy> {
     let named = ADVICE.iter().filter(|(words, _)| message.contains(words));
     let recovery = message.split_once("--recover-from ").and_then(|(_, rest)| {
         let (name, cluster) = rest.split_whitespace().next()?.split_once('/')?;
-        Some(Remedy::RecoverFrom(
+        Some(RecoverFrom(
             name.to_owned(),
             u64::from_str_radix(cluster, 16).ok()?,
         ))
     });
     let instead = message.strip_prefix("not recovering, since ").and_then(|rest| {
         let (name, _) = rest.split_once(" has a newer log: request the recovery from that member")?;
-        Some(Remedy::RecoverFrom(
-            name.to_owned(),
-            flags.recover_from.as_ref()?.1,
-        ))
+        Some(RecoverFrom(name.to_owned(), flags.recover_from.as_ref()?.1))
     });
     named
         .map(|(_, remedy)| remedy.clone())
@@ -117,10 +110,22 @@ fn advice(message: &str, flags: &Flags) -> Vec<Remedy> {
         .collect()
 }
 
+/// The ID under which a replica lists this member.
+fn id_of(replica: &Replica, machine: &Machine<'_>) -> Option<NodeId> {
+    let status = replica.node().status();
+    let mut members = status.membership.members.iter();
+    members.find_map(|(id, member)| (member.name == machine.name()).then_some(*id))
+}
+
 fn is_serving(machine: &Machine<'_>) -> bool {
     machine.replica().is_some_and(|replica| {
         replica.common().leader().is_some() && replica.common().lifecycle() == Lifecycle::Ready
     })
+}
+
+pub async fn has_corrupt_alarm(replica: Arc<Replica>) -> bool {
+    let status = replica.diagnostics().status(&Caller::default()).await;
+    status.is_ok_and(|status| status.alarms.iter().any(|it| it.kind == AlarmKind::Corrupt))
 }
 
 /// The remedies that a member names. `has_healthy_voter` says whether any voter serves.
@@ -141,32 +146,32 @@ async fn diagnose(machine: &Machine<'_>, has_healthy_voter: bool) -> Vec<Remedy>
         .map(|replica| replica.node().status())
         .is_some_and(|status| !status.membership.is_voter(status.id));
     remedies.retain(|remedy| match remedy {
-        Remedy::CheckEnvironment => true,
-        Remedy::DiscardStranger if is_learner => true,
+        CheckAddresses | CheckVolumes => true,
+        DiscardStranger if is_learner => true,
         _ => !is_serving(machine),
     });
     match machine.exit() {
-        Some(exit) if exit.suggests_rejoin => remedies.push(Remedy::Rejoin),
+        Some(exit) if exit.suggests_rejoin => remedies.push(Rejoin),
         Some(exit) if exit.message.contains("unless it is set to rejoin by itself") => {
-            remedies.extend([Remedy::Start, Remedy::Rejoin]);
+            remedies.extend([Start, Rejoin]);
         }
         // A service manager does this too.
-        _ if !machine.is_running() => remedies.push(Remedy::Start),
+        _ if !machine.is_running() => remedies.push(Start),
         _ => {}
     }
     if let Some(report) = report(machine).await {
-        remedies.extend((report.state == RepairState::Blocked).then_some(Remedy::ChooseStore));
-        remedies.extend(
-            report
-                .conflicts
-                .iter()
-                .filter(|it| it.kind == ConflictKind::Unrelated)
-                .map(|_| Remedy::CheckEnvironment),
-        );
+        remedies.extend((report.state == RepairState::Blocked).then_some(ChooseStore));
+        if report
+            .conflicts
+            .iter()
+            .any(|it| it.kind == ConflictKind::Unrelated)
+        {
+            remedies.extend([CheckAddresses, CheckVolumes]);
+        }
     }
     if let Some(witness) = machine.replica().and_then(|replica| replica.node().witness()) {
-        remedies.extend((witness.problem == Some(WitnessProblem::Foreign)).then_some(Remedy::DeleteRecord));
-        remedies.extend(witness.outdated_by.map(|_| Remedy::RecoverFromAnother));
+        remedies.extend((witness.problem == Some(WitnessProblem::Foreign)).then_some(DeleteRecord));
+        remedies.extend(witness.outdated_by.map(|_| RecoverFromAnother));
     }
     let findings = machine.call(PATIENCE, |replica| async move {
         let (caller, mut remedies) = (Caller::default(), Vec::new());
@@ -175,19 +180,8 @@ async fn diagnose(machine: &Machine<'_>, has_healthy_voter: bool) -> Vec<Remedy>
             .authorize_root(&caller)
             .await
             .is_ok_and(|root| replica.cluster().repair_needs_space(&root));
-        remedies.extend((needs_space || replica.common().is_disk_full()).then_some(Remedy::FreeSpace));
-        let alarms = replica
-            .diagnostics()
-            .status(&caller)
-            .await
-            .map(|status| status.alarms)
-            .unwrap_or_default();
-        remedies.extend(
-            alarms
-                .iter()
-                .any(|alarm| alarm.kind == AlarmKind::Corrupt)
-                .then_some(Remedy::ChooseStore),
-        );
+        remedies.extend((needs_space || replica.common().is_disk_full()).then_some(FreeSpace));
+        remedies.extend(has_corrupt_alarm(replica).await.then_some(ChooseStore));
         remedies
     });
     remedies.extend(findings.await.unwrap_or_default());
@@ -201,18 +195,10 @@ impl<'a> Cluster<'a> {
         let mut named = Vec::new();
         let has_healthy_voter = self.voters().iter().any(|voter| is_serving(voter));
         for machine in &self.members {
-            named.extend(
-                diagnose(machine, has_healthy_voter)
-                    .await
-                    .into_iter()
-                    .map(|remedy| (remedy, machine.clone())),
-            );
+            let remedies = diagnose(machine, has_healthy_voter).await;
+            named.extend(remedies.into_iter().map(|remedy| (remedy, machine.clone())));
         }
-        named.extend(
-            self.former_cluster()
-                .into_iter()
-                .map(|machine| (Remedy::ChooseCluster, machine)),
-        );
+        named.extend(self.former_cluster().into_iter().map(|it| (ChooseCluster, it)));
         // Only its peers can say that the cluster does not know a member.
         if let Some(leader) = self.leader().filter(|leader| is_serving(leader))
             && leader
@@ -227,26 +213,26 @@ impl<'a> Cluster<'a> {
                     .is_some_and(|replica| !listed.members.contains_key(&replica.node().status().id))
             };
             let unlisted = self.members.iter().filter(is_unlisted);
-            named.extend(unlisted.map(|machine| (Remedy::DiscardStranger, machine.clone())));
+            named.extend(unlisted.map(|machine| (DiscardStranger, machine.clone())));
         }
         // `doctor` compares the members' history IDs.
         let mut histories = BTreeSet::new();
         for machine in self.members.iter().filter(|machine| is_serving(machine)) {
             histories.extend(report(machine).await.and_then(|report| report.history_id));
         }
-        if histories.len() > 1 || self.members.iter().any(|machine| self.is_misrouted(machine)) {
-            named.push((Remedy::CheckEnvironment, self.members[0].clone()));
+        if self.members.iter().any(|machine| self.is_misrouted(machine)) {
+            named.push((CheckAddresses, self.members[0].clone()));
         }
+        named.extend((histories.len() > 1).then(|| (CheckVolumes, self.members[0].clone())));
         // A member that cannot carry out `--recover-from` says to recover offline.
         for (remedy, _) in &mut named {
-            if matches!(remedy, Remedy::RecoverFrom(..)) && tried.iter().any(|(earlier, _)| earlier == remedy)
-            {
-                *remedy = Remedy::RecoverFromAnother;
+            if matches!(remedy, RecoverFrom(..)) && tried.iter().any(|(earlier, _)| earlier == remedy) {
+                *remedy = RecoverFromAnother;
             }
         }
         named.retain(|(remedy, machine)| {
             // If both of two stores have diverged, only the first recovery yields an intact one: from the log.
-            let limit = if *remedy == Remedy::ChooseStore && self.voters().len() == 2 {
+            let limit = if *remedy == ChooseStore && self.voters().len() == 2 {
                 2
             } else {
                 1
@@ -257,7 +243,7 @@ impl<'a> Cluster<'a> {
         let remedy = named.iter().map(|(remedy, _)| remedy).min()?.clone();
         named.retain(|(other, _)| *other == remedy);
         named.dedup_by_key(|(_, machine)| machine.name());
-        tried.retain(|(earlier, _)| *earlier >= remedy || matches!(earlier, Remedy::RecoverFrom(..)));
+        tried.retain(|(earlier, _)| *earlier >= remedy || matches!(earlier, RecoverFrom(..)));
         tried.extend(named.iter().map(|(_, machine)| (remedy.clone(), machine.name())));
         let machines = Vec::from_iter(named.into_iter().map(|(_, machine)| machine));
         let labels = Vec::from_iter(machines.iter().map(|machine| &machine.label));
@@ -277,17 +263,13 @@ impl<'a> Cluster<'a> {
     /// `doctor` then says to check the peer URLs.
     fn is_misrouted(&self, machine: &Machine<'a>) -> bool {
         let is_refused = |peer: &Rc<Machine>| {
-            let status = peer.replica()?.node().status();
-            let (id, _) = status
-                .membership
-                .members
-                .iter()
-                .find(|(_, it)| it.name == machine.name())?;
+            let replica = peer.replica()?;
+            let (status, id) = (replica.node().status(), id_of(&replica, machine)?);
             let last = peer
                 .warnings()
                 .into_iter()
                 .find(|it| it.contains(&machine.address))?;
-            Some(!status.peers.get(id)?.connected && last.contains("connection refused"))
+            Some(!status.peers.get(&id)?.connected && last.contains("connection refused"))
         };
         machine.is_running() && self.members.iter().any(|peer| is_refused(peer) == Some(true))
     }
@@ -311,50 +293,50 @@ impl<'a> Cluster<'a> {
             .collect()
     }
 
-    /// Whether the conditions hold that the advice states.
+    /// Whether the conditions hold that the advice states, or the operator finds something where it says to look.
     fn applies(&self, remedy: &Remedy, machine: &Machine<'a>) -> bool {
         match remedy {
-            Remedy::FreeSpace => machine.volume.is_filled(),
-            Remedy::StopClone => self.clones.borrow().iter().any(|clone| clone.is_running()),
-            Remedy::Upgrade => machine.flags.borrow().features < CURRENT_LEVEL,
-            Remedy::Rejoin => !machine.flags.borrow().auto_rejoin,
-            Remedy::DiscardStranger => self.leader().is_some_and(|leader| is_serving(&leader)),
-            Remedy::AddAgain => self.leader().is_some(),
+            FreeSpace => machine.volume.is_filled(),
+            CheckAddresses => self.members.iter().any(|it| it.is_crossed.get()),
+            CheckVolumes => self.members.iter().any(|it| it.unmounted.borrow().is_some()),
+            StopClone => self.clones.borrow().iter().any(|clone| clone.is_running()),
+            Upgrade => machine.flags.borrow().features < CURRENT_LEVEL,
+            Rejoin => !machine.flags.borrow().auto_rejoin,
+            DiscardStranger => self.leader().is_some_and(|leader| is_serving(&leader)),
+            AddAgain => self.leader().is_some(),
             // A former cluster that still runs would create its record again.
-            Remedy::DeleteRecord => self.leader().is_some() && self.former_cluster().is_empty(),
-            Remedy::RecoverFrom(..) => self.leader().is_none(),
-            Remedy::RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
+            DeleteRecord => self.leader().is_some() && self.former_cluster().is_empty(),
+            RecoverFrom(..) => self.leader().is_none(),
+            RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
             _ => true,
         }
     }
 
     async fn carry_out(&self, remedy: &Remedy, machines: &[Rc<Machine<'a>>]) -> Result<(), String> {
         match remedy {
-            Remedy::Start => self.start(machines).await,
-            Remedy::FreeSpace => machines.iter().for_each(|machine| machine.volume.fill(None)),
-            Remedy::StopClone => self.clones.borrow().iter().for_each(|clone| clone.kill()),
-            Remedy::Upgrade => {
+            Start => self.start(machines).await,
+            FreeSpace => machines.iter().for_each(|machine| machine.volume.fill(None)),
+            StopClone => self.clones.borrow().iter().for_each(|clone| clone.kill()),
+            Upgrade => {
                 for machine in machines {
                     machine.stop().await;
                     machine.flags.borrow_mut().features = CURRENT_LEVEL;
                 }
                 self.start(machines).await;
             }
-            Remedy::DeleteRecord => self.bucket().replace(None),
-            Remedy::CheckEnvironment => {
-                self.clones.borrow().iter().for_each(|clone| clone.kill());
-                self.members
-                    .iter()
-                    .for_each(|machine| self.cross_routes(machine, false));
-                self.mount_again(&self.members).await;
+            DeleteRecord => self.bucket().replace(None),
+            CheckAddresses => {
+                let crossed = self.members.iter().filter(|it| it.is_crossed.get());
+                crossed.for_each(|machine| self.cross_routes(machine, false));
             }
-            Remedy::Rejoin | Remedy::MoveAway | Remedy::DiscardStranger | Remedy::ChooseCluster => {
+            CheckVolumes => self.mount_again(&self.members).await,
+            Rejoin | MoveAway | DiscardStranger | ChooseCluster => {
                 for machine in machines {
-                    self.prepare_rejoin(machine, *remedy != Remedy::Rejoin);
+                    self.prepare_rejoin(machine, *remedy != Rejoin);
                 }
                 self.start(machines).await;
             }
-            Remedy::AddAgain => {
+            AddAgain => {
                 let machine = &machines[0];
                 self.prepare_rejoin(machine, false);
                 self.remove_clone(&*self.leader().ok_or("there is no leader")?, machine)
@@ -367,30 +349,19 @@ impl<'a> Cluster<'a> {
                     .any(|learner| Rc::ptr_eq(learner, machine));
                 self.add(&leader, machine, is_learner).await?;
             }
-            Remedy::RecoverFrom(name, cluster) => self.recover_from(name, *cluster).await,
-            Remedy::RecoverFromAnother => self.recover_from_intact(false).await?,
-            Remedy::ChooseStore => self.recover_from_intact(true).await?,
-            Remedy::RestoreBackup => {}
+            RecoverFrom(name, cluster) => self.recover_from(name, *cluster).await,
+            RecoverFromAnother => self.recover_from_intact(false).await?,
+            ChooseStore => self.recover_from_intact(true).await?,
+            RestoreBackup => {}
         }
         Ok(())
     }
 
     /// A clone that ran while its original was down has become the member, as if that had moved. The member list shows this.
     async fn remove_clone(&self, leader: &Machine<'a>, original: &Machine<'a>) -> Result<(), String> {
-        let membership = leader
-            .replica()
-            .ok_or("the leader has stopped")?
-            .node()
-            .status()
-            .membership;
-        let Some((&id, _)) = membership
-            .members
-            .iter()
-            .find(|(_, member)| member.name == original.name())
-        else {
+        let Some(id) = id_of(&*leader.replica().ok_or("the leader has stopped")?, original) else {
             return Ok(());
         };
-
         let removed = leader.call(PATIENCE * 20, |replica| async move {
             replica.cluster().remove_member(&Caller::default(), id).await
         });
@@ -452,17 +423,10 @@ impl<'a> Cluster<'a> {
         self.recover_offline(source, moves_others_away).await?;
         sleep(Duration::from_secs(2)).await;
         let disarmed = source.call(PATIENCE * 20, |replica| async move {
-            let caller = Caller::default();
-            for alarm in replica
-                .cluster()
-                .alarm(&caller, AlarmAction::Get, 0, None)
-                .await?
-                .value
-            {
-                replica
-                    .cluster()
-                    .alarm(&caller, AlarmAction::Deactivate, alarm.member, Some(alarm.kind))
-                    .await?;
+            let (cluster, caller) = (replica.cluster(), Caller::default());
+            for alarm in cluster.alarm(&caller, AlarmAction::Get, 0, None).await?.value {
+                let cleared = cluster.alarm(&caller, AlarmAction::Deactivate, alarm.member, Some(alarm.kind));
+                cleared.await?;
             }
             Ok::<_, quorate_replica::Error>(())
         });

@@ -134,6 +134,15 @@ fn former_majority(seed: u64) -> Run<()> {
     on_members(seed, VOTERS, async |cluster| {
         let (source, former) = (&cluster.members[0], &cluster.members[1..]);
         recover(cluster, source)?;
+        // The flag of a second recovery does not name the cluster that the others still have.
+        if seed % 2 == 1 {
+            source.start();
+            sleep(SETTLING / 4).await;
+            let request = recover(cluster, source)?;
+            for machine in former {
+                machine.flags.borrow_mut().recover_from = Some(request.clone());
+            }
+        }
         cluster.start(former).await;
         sleep(SETTLING / 2).await;
         cluster.write(&former[0]).await?;

@@ -15,6 +15,7 @@ use super::machine::Machine;
 use super::reproducers::{make_leader, on_members};
 use super::serve::{DATA, Flags};
 use super::{Fault, SETTLING};
+use crate::Excuse;
 use crate::world::World;
 
 /// Runs a script on a healthy cluster whose logs have dropped their first entries.
@@ -102,7 +103,7 @@ fn rejoin_twice(hears_leader: bool) {
 
 #[test]
 fn an_outvoted_store_is_kept_with_its_latest_writes() {
-    let run = World::run(0, async |world| {
+    let mut run = World::run(0, async |world| {
         let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
         cluster.members.iter().for_each(|machine| machine.start());
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
@@ -119,11 +120,15 @@ fn an_outvoted_store_is_kept_with_its_latest_writes() {
             store.markers(&|_| true).is_empty(),
             "its keys are still only in memory"
         );
-        cluster.compare().await;
+        // The check itself requires the comparison that is missing.
+        cluster.is_comparison_due.set(true);
+        cluster.check().await?;
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
         assert!(right.volume.list(DATA).contains(&"store.outvoted-1".into()));
         cluster.check_end(true).await
     });
+    assert!(run.excuses.remove(&Excuse::NotYetCompared).is_some());
+    assert!(run.excuses.remove(&Excuse::NotOutvoted).is_some());
     run.expect_success(0);
 }
 
@@ -155,7 +160,7 @@ fn members_find_a_cluster_that_was_recovered_from_a_later_member() {
 
 #[test]
 fn a_failed_injection_needs_an_earlier_fault_on_that_member() {
-    let run = World::run(0, async |world| {
+    let mut run = World::run(0, async |world| {
         let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
         let (faults, only) = (Faults::new(&cluster), |at: usize| {
             vec![cluster.members[at].clone()]
@@ -172,13 +177,13 @@ fn a_failed_injection_needs_an_earlier_fault_on_that_member() {
         assert!(faults.inject(Fault::Diverged, &only(1)).await.is_err());
         faults.inject(Fault::Diverged, &only(0)).await
     });
-    assert!(run.excuses.contains_key(&crate::Excuse::Preempted));
+    assert!(run.excuses.remove(&Excuse::Preempted).is_some());
     run.expect_success(0);
 }
 
 #[test]
 fn the_clone_of_the_only_voter_is_excused_with_a_proof() {
-    let run = World::run(0, async |world| {
+    let mut run = World::run(0, async |world| {
         let flags = Flags {
             voters: 1,
             ..Flags::default()
@@ -191,10 +196,10 @@ fn the_clone_of_the_only_voter_is_excused_with_a_proof() {
         sleep(SETTLING / 4).await;
         cluster.write(&cluster.members[0]).await?;
         cluster.check().await?;
-        cluster.unrefusable_clone.take();
+        cluster.ledger.fork.take();
         assert!(cluster.check().await.is_err(), "the clone's read is stale");
         Ok(())
     });
-    assert!(run.excuses.contains_key(&crate::Excuse::UnrefusableClone));
+    assert!(run.excuses.remove(&Excuse::UnrefusableClone).is_some());
     run.expect_success(0);
 }
