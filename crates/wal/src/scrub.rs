@@ -101,7 +101,7 @@ impl Wal {
             // If the spare is gone, nothing is left of the pass.
             from.is_unused = number < from.segment;
             from.offset = if from.is_unused { segment.length } else { 0 };
-            from.segment = number;
+            (from.segment, from.last_segment) = (number, from.last_segment.min(newest));
         }
         from.is_unused |= from.offset >= end;
         if from.is_unused {
@@ -298,5 +298,16 @@ mod tests {
         wal.active.file = Arc::new(Cached(wal.active.file.clone()));
         assert!(wal.scrub(unused).run(0).finding.is_none());
         assert!(wal.scrub(frames).run(0).finding.is_some());
+    }
+
+    #[test]
+    fn a_pass_ends_if_the_spare_that_it_has_reached_is_gone() {
+        let options = Options {
+            segment_bytes: 4096,
+            ..Options::new(1)
+        };
+        let wal = Wal::open(MemDisk::default().shared(), options, &mut |_| ()).unwrap();
+        let at_spare = ScrubPosition::from([1, 2, 2, 0]);
+        assert_eq!(wal.scrub(at_spare).run(1 << 20).next, None);
     }
 }
