@@ -338,3 +338,27 @@ fn a_wildcard_stands_for_exactly_one_label() {
     assert_eq!(["a.etcd", "a.ETCD.", "a.test"].map(covers), [true; 3]);
     assert_eq!(["etcd", "a.b.etcd", "a.other"].map(covers), [false; 3]);
 }
+
+#[test]
+fn constraints_of_an_unknown_type_also_demand_a_domain() {
+    let root = excluding(root(), &[&der(REGISTERED_ID, [0x2a, 1])]);
+    assert_eq!(verdict([also_for(EMAIL, "a"), root]), '-');
+}
+
+#[test]
+fn a_tab_in_a_quoted_mailbox_must_be_escaped() {
+    let verdict = |name| verdict([excluding(leaf(), &[&der(EMAIL, name)]), root()]);
+    assert_eq!(["\"a\\\tb\"@test", "\"a\tb\"@test"].map(verdict), ['b', '-']);
+}
+
+#[test]
+fn the_search_for_a_path_tries_100_issuers_including_the_root() {
+    for (dead_ends, expected) in [(98, 'b'), (99, '-')] {
+        let mut chain = Chain::new(vec![leaf(), middle(), root()]);
+        chain.extra.extend((0..dead_ends).map(|n| Cert {
+            issuer: name("nobody"),
+            ..Cert::authority("middle", 10 + n)
+        }));
+        assert_eq!(Case::new("", &chain).verdict(), expected, "{dead_ends}");
+    }
+}
