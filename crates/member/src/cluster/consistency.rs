@@ -161,18 +161,31 @@ pub(crate) async fn check_at_start(cluster: &Arc<Cluster>) -> Result<(), Fatal> 
 
 /// Compares until a majority has confirmed this member's store, perhaps after a repair.
 pub(crate) async fn until_confirmed(cluster: &Arc<Cluster>) {
+    confirm_unless(cluster, std::future::pending()).await;
+}
+
+/// `settled` ends only the waits. A comparison may settle it, and must still raise the alarm for another member.
+async fn confirm_unless(cluster: &Arc<Cluster>, settled: impl Future<Output = ()>) {
     let mut backoff = Backoff::new(cluster.member.config.heartbeat, MAX_CONFIRMATION_PAUSE);
+    let (mut settled, mut pause) = (std::pin::pin!(settled), None);
     loop {
-        let mut lifecycle = cluster.gate.lifecycle.clone();
-        let is_ready = lifecycle.wait_for(|now| *now == Lifecycle::Ready).await.is_ok();
-        if is_ready
-            && check(cluster)
-                .await
-                .is_ok_and(|audit| audit.confirmed.contains(&cluster.id()))
-        {
+        let ready = async move {
+            if let Some(pause) = pause {
+                tokio::time::sleep(pause).await;
+            }
+            let mut lifecycle = cluster.gate.lifecycle.clone();
+            lifecycle.wait_for(|now| *now == Lifecycle::Ready).await.is_ok()
+        };
+        let is_ready = tokio::select! {
+            biased;
+            () = &mut settled => return,
+            is_ready = ready => is_ready,
+        };
+        let confirms = |audit: Audit| audit.confirmed.contains(&cluster.id());
+        if is_ready && check(cluster).await.is_ok_and(confirms) {
             return;
         }
-        tokio::time::sleep(backoff.advance()).await;
+        pause = Some(backoff.advance());
     }
 }
 
@@ -190,11 +203,12 @@ async fn confirm_when_in_doubt(cluster: &Arc<Cluster>) {
         tokio::time::sleep(cluster.member.config.election).await;
         let is_settled =
             |now: &quorate::RepairStatus| !now.history.is_copy && (!is_accused || now.last != rebuilt);
-        tokio::select! {
-            biased;
-            Ok(()) = async { status.wait_for(is_settled).await.map(drop) } => {}
-            () = until_confirmed(cluster) => {}
-        }
+        let settled = async {
+            if status.wait_for(is_settled).await.is_err() {
+                std::future::pending().await
+            }
+        };
+        confirm_unless(cluster, settled).await;
     }
 }
 

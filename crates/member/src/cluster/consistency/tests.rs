@@ -296,3 +296,17 @@ fn a_printed_command_has_the_id_in_place_of_a_name_that_is_no_plain_word() {
         }
     });
 }
+
+#[test]
+fn the_comparison_that_confirms_a_copy_raises_the_alarm_for_an_outlier() {
+    simulate(async |machine| {
+        let mut members = Members::new(machine, 5).without_repair();
+        members.options.log_retention = Some((1, 1));
+        let mut members = members.ready().await;
+        send_snapshot(&mut members).await;
+        members.diverge(5).await;
+        sleep(10 * SECOND).await;
+        assert!(!members[3].node().repair_status().history.is_copy);
+        assert_eq!(members.alarms().await, [5]);
+    });
+}
