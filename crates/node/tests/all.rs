@@ -20,3 +20,4 @@ mod unlikely;
 mod unlikely_snapshots;
 mod upgrades;
 mod wire;
+mod witness;

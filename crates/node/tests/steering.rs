@@ -3,8 +3,6 @@
 mod group;
 mod leaders;
 mod moves;
-#[path = "witness/mod.rs"]
-mod witness;
 
 use std::sync::Arc;
 

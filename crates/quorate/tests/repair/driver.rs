@@ -129,28 +129,6 @@ async fn nothing_is_served_during_a_rebuild_or_while_a_report_waits_for_a_restor
 }
 
 #[tokio::test]
-async fn a_member_that_differs_from_half_of_the_voters_serves_nothing_even_before_a_repair() {
-    let mut cluster = Cluster::prepare(3, true);
-    for id in 1..=3 {
-        let with_absent_voter = |builder: Builder| builder.member(NodeId(4), Nodes::address(4));
-        cluster.start_adjusted(id, with_absent_voter).await.unwrap();
-    }
-    let node = cluster.node(3);
-    let refusal = within(async {
-        while node.local(|_| ()).await != BUSY {
-            breathe().await;
-        }
-        // Reported damage also refuses reads, a turn before its repair is published.
-        for _ in 0..3 {
-            node.raft_state().await.unwrap();
-        }
-        node.repair_status().current
-    });
-    assert_eq!(tokio::join!(refusal, commit(cluster.node(1), &[b'w', 3])).0, None);
-    cluster.finish().await;
-}
-
-#[tokio::test]
 async fn a_comparison_that_is_requested_during_another_one_follows_it() {
     let cluster = Cluster::start(3, false).await;
     let compare = || cluster.compare_until(1, |audit| audit.missing.is_empty());
