@@ -1,8 +1,10 @@
 """Turns on one bug patch at a time, and requires that its test or its checker detects it."""
 
+import functools
 import random
 import re
 from collections.abc import Iterator
+from pathlib import Path
 
 from checks.support.harness import Failed
 from checks.proof.build import SCRATCH, Build, program_of, run
@@ -45,9 +47,15 @@ def searches(patch: Patch) -> Iterator[str]:
     if patch.checker == "sim":
         yield from (" ".join([*patch.header("Arguments"), f"--seed {seed} --seeds 1"]) for seed in range(SIMULATOR_SEEDS))
         return
-    model, levels = ("--model witness ", (1, 2, 3, 5)) if patch.path.name.startswith("witness-") else ("", (2, 5))
+    model, levels = ("--model witness ", (1, 2, 3, 5)) if patch.path.name.startswith("witness-") else ("", (1, 2, 5))
     yield from (f"check {model}--level {level} --last-level {level} --minutes 2" for level in levels)
     yield f"check {model}--level 5 --last-level 5 --minutes 2 --depth-first"
+
+
+@functools.cache
+def passes_intact(command: tuple[str, ...], directory: Path) -> bool:
+    """Many patches are found by the same search, which runs to its end without a bug."""
+    return run(list(command), directory, "", 3600).status == 0
 
 
 def violation(build: Build, patch: Patch) -> str:
@@ -60,7 +68,7 @@ def violation(build: Build, patch: Patch) -> str:
             found = re.search(r"^(seed \d+ FAILED|# ).*", done.output, re.M)
             if not found or ACCIDENT.search(found[0]) or patch.name not in done.switches:
                 raise Failed(f"{package} {arguments} fails for another reason:\n{done.output[-2000:]}")
-            if run(command, build.directories[package], "", 3600).status != 0:
+            if not passes_intact(tuple(command), build.directories[package]):
                 raise Failed(f"{package} {arguments} also fails without the bug")
             return found[0]
     raise Failed(f"{package} finds nothing")
