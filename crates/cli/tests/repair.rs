@@ -310,35 +310,54 @@ fn forge(server: &Server) {
     fs::write(path, bytes).unwrap();
 }
 
+/// Writes the record of a member whose store was last used by 0.3.0, and has been verified up to `position`.
+fn leave_unverified(server: &Server, position: &[u8]) {
+    let history = json!({ "compared": quorate_replica::now_millis(), "verified_until": position });
+    fs::write(server.data_dir.join("repair-history"), history.to_string()).unwrap();
+}
+
+#[tokio::test]
+async fn an_upgraded_single_member_resumes_its_verification_and_reports_damage() {
+    let mut server = single("repair-upgraded-alone", &["--scrub-interval=0"]).await;
+    put_value(std::slice::from_ref(&server)).await;
+    server.kill();
+    forge(&server);
+    // The second position is a table after those with values.
+    for (position, findings) in [(0, 1), (3, 0)] {
+        leave_unverified(&server, &[position]);
+        server.start_and_serve().await;
+        let report = until_reported(&server, &server, |_| true).await;
+        assert_eq!(
+            report["scrub"]["damage"].as_array().map_or(0, Vec::len),
+            findings,
+            "{report}"
+        );
+        server.kill();
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgraded_member_verifies_its_store_once_even_if_that_was_interrupted() {
+async fn an_upgraded_member_verifies_its_store_before_it_uses_it() {
     let mut cluster = Cluster::start("repair-upgraded", 3, &["--scrub-interval=0"]).await;
     put_value(&cluster.servers).await;
-    for (server, was_interrupted) in cluster.servers.iter_mut().zip([false, true]) {
+    let server = &mut cluster.servers[0];
+    server.kill();
+    forge(server);
+    leave_unverified(server, &[]);
+    server.start();
+    wait_for("its port", async || server.status().await).await;
+    let repair = until_repaired(server, 1).await;
+    says(
+        repair["cause"].as_str().unwrap(),
+        &["not the one that its parent expects"],
+    );
+    // The next start verifies the new store, and later ones do not.
+    for _ in 0..2 {
         server.kill();
-        forge(server);
-        let path = server.data_dir.join("repair-history");
-        let history =
-            json!({ "compared": quorate_replica::now_millis(), "verification_deferred": was_interrupted });
-        fs::write(&path, history.to_string()).unwrap();
-        server.start();
-        wait_for("its port", async || server.status().await).await;
-        let repair = until_repaired(server, 1).await;
-        says(
-            repair["cause"].as_str().unwrap(),
-            &["not the one that its parent expects"],
-        );
-        assert_eq!(
-            server.log_text().contains("verifying the store before the start"),
-            was_interrupted
-        );
-        let is_saved = || {
-            fs::read_to_string(&path)
-                .unwrap()
-                .contains(r#""structure_verified":true"#)
-        };
-        wait_for("the end of the verification", async || is_saved().then_some(())).await;
+        server.start_and_serve().await;
     }
+    let log = server.log_text();
+    assert_eq!(log.matches("verifying the store before the start").count(), 2);
     assert!(!cluster.servers[2].log_text().contains("verifying the store"));
 }
 

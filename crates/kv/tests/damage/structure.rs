@@ -80,8 +80,8 @@ fn a_page_in_the_wrong_place_is_found_reported_and_salvaged() {
             Err(error) => {
                 assert!(is_reported(&error), "{error}");
                 reports.extend(use_and_repair(&disk_of(&damaged), true, &source));
-                // A write through a page that names free ones can panic twice in redb, which aborts the process. The
-                // member's next start covers that case: see `quorate_member::cluster::scrub::verify_at_start`.
+                // A member does not write into such a store, but repairs it at its start. redb reports a wrong leaf
+                // even so; a page that names free ones can make it abort the process.
                 if is_data_leaf(&content) && is_data_leaf(&whole[block * BLOCK..][..BLOCK]) {
                     reports.extend(use_and_repair(&disk_of(&damaged), false, &source));
                 }

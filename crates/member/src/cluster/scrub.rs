@@ -3,7 +3,7 @@
 //!
 //! A background scrub begins three quarters of the interval after the previous one, and takes at most the last
 //! quarter. Its position is saved, so restarts do not delay it. The log comes first and is not resumed, because a
-//! start verifies it anyway. After an upgrade from 0.2.0 or 0.3.0, one scrub runs at once, whatever the schedule.
+//! start verifies it anyway.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -27,6 +27,8 @@ const MIN_RATE: u64 = 1 << 20;
 const STEP_BYTES: u64 = 4 << 20;
 /// The same for the store. Its steps first open the file, which takes longer the larger it is.
 const STORE_STEP_BYTES: u64 = 32 << 20;
+/// The same before the start, when nothing waits for a step.
+const START_STEP_BYTES: u64 = 128 << 20;
 /// Flushes wait for a step of the store, so it ends after this time on a slow disk.
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// How often the schedule is checked. It follows the time of day, which may jump.
@@ -105,7 +107,7 @@ impl Cluster {
         // Without a schedule, nothing resumes an interrupted scrub.
         let continues = scrub.interval_ms.is_some() || repairs.scrubs.unanswered().is_some();
         repairs.history.read(|saved| {
-            scrub.running = (continues || !saved.structure_verified) && saved.scrub_position.is_some();
+            scrub.running = continues && saved.scrub_position.is_some();
             if scrub.running {
                 scrub.done_bytes = saved.scrub_bytes;
                 scrub.total_bytes = repairs.scrubs.total_bytes.load(Relaxed).max(saved.scrub_bytes);
@@ -156,47 +158,39 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     }
 }
 
-/// Verifies a store before it is used, if the last process ended before the scrub after an upgrade did. A flush into a
-/// damaged store can abort the process inside redb, and would do so again at every start.
-///
-/// Starts alternate between this and the background. Otherwise a large store could exceed a start-up timeout each time.
+/// Verifies a store that 0.2.0 or 0.3.0 has written, before it is used. A write into a damaged tree would spread the
+/// damage, and can abort the process inside redb. A start that is killed for taking too long continues where it was.
 pub(crate) fn verify_at_start(repairs: &Repairs, disk: &dyn Disk, kv: &Kv) {
     let history = &repairs.history;
-    if history.read(|saved| saved.structure_verified) {
-        return;
-    }
-    history.update(|saved| saved.verification_deferred = !saved.verification_deferred);
-    let saved = history.read(Clone::clone);
-    if let Err(error) = saved.save(disk) {
-        tracing::warn!(%error, "cannot save the history of repairs");
-    }
-    if saved.verification_deferred {
+    let mut saved = history.read(Clone::clone);
+    if saved.structure_verified {
         return;
     }
     tracing::info!("verifying the store before the start, because an earlier version may have damaged it");
-    match kv.scrubber().step(&ScrubPosition::default(), |_| false) {
-        Ok(_) => history.update(|saved| saved.structure_verified = true),
-        Err(error) if Damage::of(&error).is_some_and(|damage| disk.request_repair(damage)) => {}
-        Err(error) => {
-            tracing::error!(%error, "the store fails its verification: restore a backup, or try `quorate salvage`")
+    let mut next = Some(ScrubPosition::from_bytes(&saved.verified_until));
+    while let Some(from) = next.take() {
+        match kv.scrubber().step(&from, |bytes| bytes >= START_STEP_BYTES) {
+            Ok(step) => {
+                next = step.and_then(|step| step.next);
+                saved.structure_verified = next.is_none();
+            }
+            Err(error) if Damage::of(&error).is_some_and(|damage| disk.request_repair(damage)) => {}
+            Err(error) => {
+                tracing::error!(%error, "the store fails its verification: restore a backup, or try `quorate salvage`");
+                saved.damage = Damage::of(&error).map(Damage::to_string);
+            }
+        }
+        saved.verified_until = next.as_ref().map(ScrubPosition::to_bytes).unwrap_or_default();
+        if let Err(error) = saved.save(disk) {
+            tracing::warn!(%error, "cannot save the history of repairs");
         }
     }
+    history.update(|current| *current = saved);
 }
 
 /// Never completes.
 async fn in_background(cluster: &Cluster) {
     let history = &cluster.repairs().history;
-    while !history.read(|saved| saved.structure_verified) {
-        cluster.serving().await;
-        tracing::info!("verifying the store once, because an earlier version may have damaged it");
-        if let Err(error) = Pass::new(cluster, Duration::ZERO).run(None).await {
-            tracing::warn!(%error, "the scrub was interrupted");
-        } else if history.read(|saved| saved.structure_verified || saved.damage.is_some()) {
-            break;
-        }
-        // After a repair, the new store is verified.
-        sleep(POLL_INTERVAL).await;
-    }
     while let Some(interval) = cluster.options.repair.scrub_interval {
         cluster.serving().await;
         let (position, started) = history.read(|saved| (saved.scrub_position.clone(), saved.scrub_started));
@@ -242,8 +236,7 @@ impl<'a> Pass<'a> {
     async fn run(mut self, resume_at: Option<ScrubPosition>) -> Result<MemberScrubbed, ScrubError> {
         let (cluster, history) = (self.cluster, &self.cluster.repairs().history);
         cluster.ready().await?;
-        let is_whole = resume_at.is_none();
-        if is_whole {
+        if resume_at.is_none() {
             self.scrubber().await?;
             history.update(|saved| {
                 (saved.scrub_started, saved.scrub_bytes) = (now_millis(), 0);
@@ -257,7 +250,6 @@ impl<'a> Pass<'a> {
         result.damage = self.damage;
         let known = history.update(|saved| {
             result.bytes = saved.scrub_bytes;
-            saved.structure_verified |= is_whole && result.damage.is_empty();
             (saved.scrub_position, saved.scrub_completed) = (None, Some(now_millis()));
             std::mem::replace(&mut saved.damage, unrepaired.clone())
         });
@@ -377,198 +369,4 @@ fn step(scrubber: &Scrubber, from: &ScrubPosition, max_bytes: u64) -> io::Result
 }
 
 #[cfg(test)]
-mod tests {
-    use std::pin::pin;
-
-    use quorate_base::StateMachine;
-    use quorate_testkit::disk::MemDisk;
-
-    use super::*;
-    use crate::cluster::tests::*;
-
-    #[test]
-    fn the_rate_meets_the_interval_within_its_limits() {
-        const MAX_RATE: u64 = 64 << 20;
-        let rate = |total, within| rate(total, within, MAX_RATE);
-        let (gigabyte, hour) = (1 << 30, Duration::from_secs(3600));
-        assert_eq!(rate(gigabyte, 6 * hour), MIN_RATE);
-        assert_eq!(rate(36 * gigabyte, hour), gigabyte / 100);
-        assert_eq!(rate(gigabyte, Duration::from_secs(1)), MAX_RATE);
-        assert_eq!(rate(0, Duration::ZERO), MAX_RATE, "on request");
-    }
-
-    /// A handle with this schedule, whose store is not verified yet.
-    fn scrubbing(members: &Members, seconds: Option<u32>) -> Arc<Cluster> {
-        members.detached(1, |options| {
-            options.repair.scrub_interval = seconds.map(|it| it * SECOND)
-        })
-    }
-
-    fn flushed_store(disk: &MemDisk) -> Kv {
-        let mut kv = empty_store(disk);
-        for key in 0..20 {
-            apply(&mut kv, put(&format!("key-{key}"), 3000));
-        }
-        while let Some(job) = kv.job(true) {
-            job().unwrap();
-        }
-        kv
-    }
-
-    #[test]
-    fn a_request_is_answered_by_one_scrub_that_began_after_it() {
-        simulate(async |machine| {
-            let members = Members::new(machine, 1).ready().await;
-            let member = &members[1];
-            let is_answered = |number| member.scrub_result(ROOT, number).is_some();
-            let first = member.request_scrub(ROOT);
-            until(|| is_answered(first)).await;
-            let second = member.request_scrub(ROOT);
-            assert_eq!([second, first].map(is_answered), [false, true]);
-            sleep(SECOND).await;
-            assert!(is_answered(second));
-            // A request from before a restart is unknown.
-            until(|| is_answered(second + 1)).await;
-            let completed = member.scrub_report().last_completed;
-            sleep(SECOND).await;
-            assert_eq!(member.scrub_report().last_completed, completed);
-        });
-    }
-
-    #[test]
-    fn an_interrupted_scrub_is_reported_as_running_if_something_will_continue_it() {
-        simulate(async |machine| {
-            let members = Members::new(machine, 1).ready().await;
-            for reason in ["none", "schedule", "request", "upgrade"] {
-                let member = scrubbing(&members, (reason == "schedule").then_some(60));
-                let history = &member.repairs().history;
-                history
-                    .update(|saved| (saved.structure_verified, saved.scrub_bytes) = (reason != "upgrade", 7));
-                if reason == "request" {
-                    member.request_scrub(ROOT);
-                }
-                assert!(!member.scrub_report().running, "{reason}");
-                history.update(|saved| saved.scrub_position = Some(Vec::new()));
-                let report = member.scrub_report();
-                let expected = if reason == "none" { (false, 0) } else { (true, 7) };
-                assert_eq!((report.running, report.done_bytes), expected, "{reason}");
-            }
-        });
-    }
-
-    #[test]
-    fn a_scrub_is_overdue_after_twice_the_interval() {
-        simulate(async |machine| {
-            let members = Members::new(machine, 1).ready().await;
-            for (interval, age, is_overdue) in
-                [(Some(1), 2000, false), (Some(1), 2002, true), (None, 9000, false)]
-            {
-                let member = scrubbing(&members, interval);
-                let history = &member.repairs().history;
-                history.update(|saved| saved.scrub_completed = Some(now_millis() - age));
-                assert_eq!(member.scrub_report().overdue, is_overdue, "{age}");
-            }
-        });
-    }
-
-    #[test]
-    fn a_scrub_resumes_at_once_and_begins_after_three_quarters_of_the_interval() {
-        simulate(async |machine| {
-            let members = Members::new(machine, 1).ready().await;
-            // The result is whether a scrub begins, and whether one ends.
-            for (age, position, expected) in [
-                (59_999, None, (false, false)),
-                (60_000, None, (true, true)),
-                (1, Some(Vec::new()), (false, true)),
-            ] {
-                let (member, started) = (scrubbing(&members, Some(80)), now_millis() - age);
-                let history = &member.repairs().history;
-                history.update(|saved| (saved.scrub_started, saved.scrub_position) = (started, position));
-                history.update(|saved| saved.structure_verified = true);
-                run_for(2, in_background(&member)).await;
-                let saved = history.read(Clone::clone);
-                assert_eq!(
-                    (saved.scrub_started != started, saved.scrub_completed.is_some()),
-                    expected
-                );
-            }
-        });
-    }
-
-    #[test]
-    fn after_an_upgrade_scrubs_repeat_until_one_finds_nothing_or_damage_without_a_repair() {
-        for (file, repeats, is_verified) in [
-            (None, false, true),
-            (Some("wal-"), true, true),
-            (Some("store"), false, false),
-        ] {
-            simulate(async |machine| {
-                let members = Members::new(machine, 1).ready().await;
-                let (member, start) = (scrubbing(&members, None), now_millis());
-                // A resumed scrub does not count: the earlier version has done a part of it.
-                Pass::new(&member, Duration::ZERO)
-                    .run(Some(ScrubPosition::default()))
-                    .await
-                    .unwrap();
-                if let Some(file) = file {
-                    members.corrupt(file).await;
-                }
-                run_for(6, in_background(&member)).await;
-                let saved = member.repairs().history.read(Clone::clone);
-                assert_eq!(saved.scrub_started > start + 1000, repeats, "{file:?}");
-                assert_eq!(
-                    (saved.structure_verified, saved.damage.is_none()),
-                    (is_verified, is_verified)
-                );
-            });
-        }
-    }
-
-    #[test]
-    fn the_scrub_after_an_upgrade_does_not_delay_the_schedule() {
-        simulate(async |machine| {
-            let members = Members::new(machine, 1).ready().await;
-            let member = scrubbing(&members, Some(2));
-            let mut scrubs = pin!(in_background(&member));
-            run_for(1, &mut scrubs).await;
-            let first = member.scrub_report().last_completed.unwrap();
-            run_for(2, &mut scrubs).await;
-            assert!(member.scrub_report().last_completed > Some(first));
-        });
-    }
-
-    #[test]
-    fn every_second_start_reads_the_store_until_it_is_verified() {
-        for (is_corrupt, expected) in [
-            (false, [false, true, false, false]),
-            (true, [false, true, false, true]),
-        ] {
-            let (disk, repairs) = (MemDisk::default(), Repairs::default());
-            let kv = flushed_store(&disk);
-            if is_corrupt {
-                corrupt(&disk, "store", "key-7");
-            }
-            let start_reads = |()| {
-                disk.take_reads();
-                verify_at_start(&repairs, &disk, &kv);
-                !disk.take_reads().is_empty()
-            };
-            assert_eq!([(); 4].map(start_reads), expected);
-        }
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn a_step_on_a_fast_disk_ends_as_soon_as_it_has_read_its_bytes() {
-        let kv = flushed_store(&MemDisk::default());
-        let read = |bytes| {
-            step(&kv.scrubber(), &ScrubPosition::default(), bytes)
-                .unwrap()
-                .unwrap()
-        };
-        let whole = read(u64::MAX);
-        let half = read(whole.bytes / 2);
-        assert_eq!(whole.next, None);
-        assert!((whole.bytes / 2..whole.bytes).contains(&half.bytes));
-        assert_eq!(read(half.bytes), half);
-    }
-}
+mod tests;

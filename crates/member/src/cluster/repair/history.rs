@@ -39,11 +39,11 @@ pub(crate) struct Saved {
     /// The bytes that it has verified.
     pub scrub_bytes: u64,
     pub scrub_completed: Option<Millis>,
-    /// Versions 0.2.0 and 0.3.0, which could damage a store under valid checksums, have not run since a whole scrub
-    /// found nothing. They drop this field when they write the file.
+    /// Versions 0.2.0 and 0.3.0, which could damage a store under valid checksums, have not run since a start
+    /// verified it. They drop this field when they write the file.
     pub structure_verified: bool,
-    /// The last start has left that scrub to the background.
-    pub verification_deferred: bool,
+    /// The position that this verification had reached when a start was interrupted.
+    pub verified_until: Vec<u8>,
     /// The damage in the store that the last scrub has found, if no repair was possible.
     pub damage: Option<String>,
     /// When this member last compared the keys of all.
