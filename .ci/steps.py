@@ -26,7 +26,6 @@ RELEASE = "v3.7.4"
 ETCD = f'"$PWD"/target/etcd/{RELEASE}'
 ETCDUTL = f'"$PWD"/target/etcd/etcdutl-{RELEASE}'
 WEED = '"$PWD"/target/object-store/bin/weed'
-RUSTDOC = "RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --workspace"
 PROTOC = "protoc /usr/include/google/protobuf/descriptor.proto"
 
 
@@ -91,8 +90,6 @@ LINTS = [
     Step("lint/console", "checks/protocols/console/lint", needs="install/console"),
     Step("lint/workflow", "target/actionlint/bin/actionlint .github/workflows/*.yml", needs="install/actionlint"),
     Step("lint/clippy", "cargo clippy --locked --workspace --all-targets -- -D warnings", Lane.CARGO),
-    # The published libraries. `compat/api` selects the same ones, and reuses their compiled dependencies.
-    Step("lint/rustdoc", RUSTDOC + " --exclude=quorate-{cli,compare,features,member-sim,model,sim,testkit}", Lane.CARGO),
 ]
 
 PROTOCOLS = [
@@ -189,6 +186,7 @@ TESTS = [
     Step("tools/benchmarks", lint_workspace("checks/benchmarks", "bench"), Lane.BACKGROUND, programs=PROTOC),
     # Without its default feature, this workspace needs no C++ compiler.
     Step("tools/fuzz", lint_workspace("checks/protocols/fuzz", "fuzz", "--no-default-features"), Lane.BACKGROUND),
+    # This also lints the documentation of the published libraries.
     Step("compat/api", "python3 -m checks.processes.compat --only api", Lane.CARGO),
     Step("bugs", "python3 -m checks.proof bugs --slice 12", Lane.BACKGROUND, "install/python build/tests"),
 ]
@@ -197,7 +195,7 @@ STEPS = PREPARATION + LINTS + PROTOCOLS + PROCESSES + TESTS
 
 FULL_STEPS = [
     Step("full/packages", ".ci/packages", Lane.CARGO),
-    Step("full/rustdoc", f"{RUSTDOC} --features as-tested", Lane.CARGO),
+    Step("full/rustdoc", "RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --workspace --features as-tested", Lane.CARGO),
     Step("full/benchmarks", "cargo test --locked --manifest-path checks/benchmarks/Cargo.toml --target-dir target/bench", Lane.BACKGROUND, programs=PROTOC),
     Step("full/marks", "target/debug/quorate-marks --seeds 0 --tests target/ci/marks", needs="test/workspace"),
     check("full/drill", f"checks.processes {QUORATE} drill --minutes 0", programs="ip nft openssl", lane=Lane.EXCLUSIVE),

@@ -24,7 +24,7 @@ def parse_arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 -m checks.proof", description=__doc__)
     parser.add_argument("--optimized", action="store_true", help="build with the tests' usual profile, which pays off in long runs")
     commands = parser.add_subparsers(dest="command", required=True)
-    bugs = commands.add_parser("bugs", help="compile all patches, and require that the selected ones are detected")
+    bugs = commands.add_parser("bugs", help="apply all patches, and require that the selected ones are detected")
     selection = bugs.add_mutually_exclusive_group()
     selection.add_argument("names", nargs="*", default=[], help="such as 23, 'H*', 'sim/*' or 'model/*' (default: all that name a test)")
     selection.add_argument("--slice", type=positive, metavar="N", help="at most N random patches of one test program")
@@ -66,7 +66,7 @@ def main() -> bool:
     chosen = [patch for patch in patches if (patch.name in names if names else not patch.checker)]
     if options.slice:
         chosen = detect.choose_slice(chosen, options.slice, seed)
-    print(f"compiling {len(patches)} patches, to run {' '.join(patch.name for patch in chosen)}", flush=True)
+    print(f"applied {len(patches)} patches, to run {' '.join(patch.name for patch in chosen)}", flush=True)
     return detect.run_patches(build, chosen, "Also-killed-by" if options.also else "Killed-by")
 
 

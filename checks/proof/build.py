@@ -29,8 +29,6 @@ TREE = SCRATCH / "tree"
 SWITCH_MANIFEST = """
 package = { name = "proof", edition = "2024" }
 lib = { path = "switch.rs" }
-test = [{ name = "instrumented", path = "switch.rs" }]
-[dev-dependencies]
 """
 
 
@@ -118,7 +116,6 @@ class Build:
             manifest = ""
             if any(Path(file.path).is_relative_to(directory) for file in files):
                 manifest += f"\n[dependencies.proof]\npath = '{TREE}/crates/proof'\n"
-                sources["crates/proof/Cargo.toml"] += f"{name}.path = '{TREE / directory}'\n".encode()
             # Only `--workspace` gives dependencies the features of the main build. To select a program in it, each gets a unique name.
             for target in package["targets"]:
                 if target["test"] and (kind := target["kind"][0]) in ("lib", "test"):
@@ -132,9 +129,9 @@ class Build:
         reuse_dependencies()
 
     def compile(self, programs: Iterable[str]) -> None:
-        """Builds all instrumented crates, these test programs, and the binaries of their packages."""
+        """Builds these test programs, and the binaries of their packages."""
         command = ["cargo", "build", "--workspace", "--offline", "--quiet", "--keep-going", "--message-format=json", f"--target-dir={SCRATCH}"]
-        targets = [f"--test={target}" for target in {"instrumented", *(self.targets[program] for program in programs)}]
+        targets = [f"--test={target}" for target in {self.targets[program] for program in programs}]
         done = subprocess.run([*command, *self.profile, *targets], cwd=TREE, capture_output=True, text=True)
         errors = ""
         for message in map(json.loads, done.stdout.splitlines()):

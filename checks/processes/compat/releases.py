@@ -60,7 +60,7 @@ def checkout(version: str) -> Iterator[Path]:
 
 def current_binary() -> Path:
     print("building the working tree", flush=True)
-    cargo(ROOT, "build", "--package=quorate-cli", "--bin=quorate")
+    cargo(ROOT, "build", "--features=as-tested")
     return ROOT / "target" / "debug" / "quorate"
 
 
@@ -99,7 +99,7 @@ def document(tree: Path, *options: str) -> dict[str, Any]:
 def current_documentation() -> dict[str, Any]:
     print("documenting the working tree", flush=True)
     # An item that was hidden in a release is not promised. One that has been hidden since still works.
-    return document(ROOT, "--document-hidden-items")
+    return document(ROOT, "--document-hidden-items", "-Dwarnings")
 
 
 def released_documentation(version: str) -> dict[str, Any]:
