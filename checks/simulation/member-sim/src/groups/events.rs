@@ -234,6 +234,7 @@ impl<'a> Fleet<'a> {
 
     async fn operate(&self, event: Event, placement: &[NodeId], past: &Past) -> Result<(), String> {
         use GroupError::*;
+        let is_second = self.operations.get() > 0 || !self.struck.borrow().is_empty();
         self.operations.set(self.operations.get() + 1);
         let is_removed = event == Event::Restore && self.world.coin();
         if is_removed && let Some(through) = self.available().first() {
@@ -255,7 +256,10 @@ impl<'a> Fleet<'a> {
         let missed = |miss: String, is_explained: bool| {
             self.has_failed_operation.set(true);
             let lacks_catalog = impaired(&all) > MAX_LOST;
-            self.world.missed(miss, is_explained || lacks_catalog)
+            // The hosts that this event has stopped are no excuse by themselves.
+            let is_disturbed = is_second || self.events_overlap.get();
+            self.world
+                .missed(miss, is_disturbed && (is_explained || lacks_catalog))
         };
         let Some(through) = self.available().first().copied() else {
             return missed(format!("{event:?} finds no host"), false);
@@ -281,7 +285,7 @@ impl<'a> Fleet<'a> {
             Some(Err(HasQuorum(_))) => {
                 let now = self.placement(AIMED);
                 let running = now.iter().filter(|id| self.host(**id).is_running()).count();
-                2 * running > now.len() && !self.struck.borrow().is_empty()
+                2 * running > now.len()
             }
             // The catalog's leader may have failed with the request.
             Some(Err(Unavailable(error))) => !matches!(error, ProposeError::NotDone(_)) && impaired(&all) > 0,

@@ -216,10 +216,11 @@ impl Cluster<'_> {
     }
 
     pub async fn compare(&self) {
-        self.compared.take();
-        if let Some(leader) = self.leader() {
-            // `check_answers` requires a result if it finds a wrong value.
-            let _ = self.compare_through(&leader).await;
+        let Some(leader) = self.leader() else { return };
+        let earlier = self.compared.take();
+        // After a failure the earlier verdicts stand. Without any, `check_answers` requires one for a wrong value.
+        if self.compare_through(&leader).await.is_err() {
+            self.compared.replace(earlier);
         }
     }
 
