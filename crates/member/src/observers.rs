@@ -44,9 +44,9 @@ impl Observers {
 }
 
 impl Observer for Observers {
-    fn opened(&mut self, disk: Arc<dyn Disk>, kv: &Kv, existed: bool) {
+    fn opened(&mut self, disk: Arc<dyn Disk>, kv: &Kv, existed: bool) -> std::io::Result<()> {
         let has_run = self.repairs.history.open(disk.clone(), crate::now_millis());
-        crate::cluster::scrub::verify_at_start(&self.repairs, &*disk, kv);
+        crate::cluster::scrub::verify_at_start(&self.repairs, &*disk, kv)?;
         self.repairs.lost_store.store(has_run && !existed, Relaxed);
         if let Some(backup) = &self.backup {
             backup.opened(&*disk, kv.applied().index, kv.revision());
@@ -54,6 +54,7 @@ impl Observer for Observers {
         self.records.events.store_opened(kv);
         self.records.journal.attach(disk);
         self.recorder.skip_to(kv.revision());
+        Ok(())
     }
 
     fn applying(&mut self) {

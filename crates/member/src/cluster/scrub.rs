@@ -13,7 +13,7 @@ use std::time::Duration;
 use quorate::{LogScrubPosition, MetricsText};
 use quorate_admin::repair::{MemberScrubbed, Scrub};
 use quorate_admin::{Id, Millis};
-use quorate_base::{Damage, Disk};
+use quorate_base::{Damage, Disk, Index, StateMachine};
 use quorate_kv::{Kv, ScrubPosition, ScrubStep, Scrubber};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -160,25 +160,31 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
 
 /// Verifies a store that 0.2.0 or 0.3.0 has written, before it is used. A write into a damaged tree would spread the
 /// damage, and can abort the process inside redb. A start that is killed for taking too long continues where it was.
-pub(crate) fn verify_at_start(repairs: &Repairs, disk: &dyn Disk, kv: &Kv) {
+pub(crate) fn verify_at_start(repairs: &Repairs, disk: &dyn Disk, kv: &Kv) -> io::Result<()> {
     let history = &repairs.history;
     let mut saved = history.read(Clone::clone);
-    if saved.structure_verified {
-        return;
+    // An empty store may only stand in for one that could not be opened.
+    if saved.structure_verified || kv.applied().index == Index::ZERO {
+        return Ok(());
     }
     tracing::info!("verifying the store before the start, because an earlier version may have damaged it");
     let mut next = Some(ScrubPosition::from_bytes(&saved.verified_until));
     while let Some(from) = next.take() {
         match kv.scrubber().step(&from, |bytes| bytes >= START_STEP_BYTES) {
             Ok(step) => {
-                next = step.and_then(|step| step.next);
+                next = step.expect("nothing has used the store yet").next;
                 saved.structure_verified = next.is_none();
+                saved.damage.take_if(|_| next.is_none());
             }
-            Err(error) if Damage::of(&error).is_some_and(|damage| disk.request_repair(damage)) => {}
-            Err(error) => {
-                tracing::error!(%error, "the store fails its verification: restore a backup, or try `quorate salvage`");
-                saved.damage = Damage::of(&error).map(Damage::to_string);
-            }
+            Err(error) => match Damage::of(&error) {
+                None => return Err(error),
+                Some(damage) if disk.request_repair(damage) => {}
+                // A single member serves what is intact, as it does after a scrub.
+                Some(damage) => {
+                    tracing::error!(%error, "the store fails its verification: restore a backup, or try `quorate salvage`");
+                    saved.damage = Some(damage.to_string());
+                }
+            },
         }
         saved.verified_until = next.as_ref().map(ScrubPosition::to_bytes).unwrap_or_default();
         if let Err(error) = saved.save(disk) {
@@ -186,6 +192,7 @@ pub(crate) fn verify_at_start(repairs: &Repairs, disk: &dyn Disk, kv: &Kv) {
         }
     }
     history.update(|current| *current = saved);
+    Ok(())
 }
 
 /// Never completes.

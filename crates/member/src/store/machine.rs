@@ -41,7 +41,7 @@ impl KvMachine {
     ) -> io::Result<KvMachine> {
         let existed = Kv::exists(&*disk)?;
         let kv = Kv::open_repairable(disk.clone(), options)?;
-        observer.opened(disk, &kv, existed);
+        observer.opened(disk, &kv, existed)?;
         let machine = KvMachine {
             kv: Arc::new(SharedKv::new(kv)),
             status: Arc::default(),

@@ -8,8 +8,10 @@ use quorate_kv::{Applied, Detail, EventBatch, Kv};
 
 /// Follows the state machine. The methods run while entries wait, so they must be quick.
 pub(crate) trait Observer: Send + Sync {
-    /// The store was opened. `existed` is false if its file had to be created.
-    fn opened(&mut self, _disk: Arc<dyn Disk>, _kv: &Kv, _existed: bool) {}
+    /// The store was opened. `existed` is false if its file had to be created. An error fails the start.
+    fn opened(&mut self, _disk: Arc<dyn Disk>, _kv: &Kv, _existed: bool) -> std::io::Result<()> {
+        Ok(())
+    }
 
     /// A command is about to be applied.
     fn applying(&mut self) {}

@@ -1,6 +1,5 @@
 //! When scrubs run, and what they report.
 
-use quorate_base::StateMachine;
 use quorate_testkit::disk::MemDisk;
 
 use super::*;
@@ -123,12 +122,23 @@ fn every_start_reads_the_store_until_it_is_verified() {
         }
         let start_reads = |()| {
             disk.take_reads();
-            verify_at_start(&repairs, &disk, &kv);
+            verify_at_start(&repairs, &disk, &kv).unwrap();
             !disk.take_reads().is_empty()
         };
         assert_eq!([(); 3].map(start_reads), [true, is_corrupt, is_corrupt]);
         assert_eq!(repairs.history.read(|saved| saved.damage.is_some()), is_corrupt);
     }
+}
+
+#[test]
+fn a_store_that_is_empty_or_cannot_be_opened_again_is_not_verified() {
+    let (disk, repairs) = (MemDisk::default(), Repairs::default());
+    verify_at_start(&repairs, &disk, &empty_store(&MemDisk::default())).unwrap();
+    let kv = flushed_store(&disk);
+    disk.remove("store").unwrap();
+    let error = verify_at_start(&repairs, &disk, &kv).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::NotFound);
+    assert!(!repairs.history.read(|saved| saved.structure_verified));
 }
 
 #[tokio::test(start_paused = true)]

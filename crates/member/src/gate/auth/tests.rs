@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{SocketAddr, TcpListener};
 
 use futures_util::FutureExt;
-use quorate::{Member, NodeId};
+use quorate::{Member, NodeId, TcpTransport};
 use quorate_base::{LogId, StateMachine};
 use quorate_kv::Kv;
 use quorate_proto::etcdserverpb as pb;
@@ -22,15 +22,15 @@ use crate::{Caller, Error, Handles, Options};
 pub(super) async fn with_members(count: usize, test: impl AsyncFnOnce(&[Arc<Handles>])) {
     let dir = TempDir::new();
     let free = Vec::from_iter((0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()));
-    let addresses = Vec::from_iter(free.into_iter().map(|port| port.local_addr().unwrap()));
+    let addresses = Vec::from_iter(free.iter().map(|port| port.local_addr().unwrap()));
     let member = |(id, at): (u64, &SocketAddr)| (NodeId(id), Member::new("", at.to_string()));
     let members: BTreeMap<_, _> = (1..).zip(&addresses).map(member).collect();
     let mut started = Vec::new();
-    for (id, address) in (1..).zip(addresses) {
+    for (id, listener) in (1..).zip(free) {
         let name = format!("n{id}");
         let mut node = quorate::Config::new(NodeId(id), 1, &name, members.clone(), dir.0.join(&name));
-        node.listen_peers = vec![address];
         node.timeout *= 20;
+        node.transport = Some(Arc::new(TcpTransport::new(vec![listener], node.timeout).unwrap()));
         started.push(Handles::start(node, Options::default()).await.unwrap());
     }
     let (members, running): (Vec<_>, Vec<_>) = started.into_iter().unzip();
