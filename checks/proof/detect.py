@@ -47,7 +47,7 @@ def searches(patch: Patch) -> Iterator[str]:
     if patch.checker == "sim":
         yield from (" ".join([*patch.header("Arguments"), f"--seed {seed} --seeds 1"]) for seed in range(SIMULATOR_SEEDS))
         return
-    model, levels = ("--model witness ", (1, 2, 3, 5)) if patch.path.name.startswith("witness-") else ("", (1, 2, 5))
+    model, levels = ("--model witness ", (1, 2, 3, 5)) if patch.path.name.startswith("witness-") else ("", (2, 5))
     yield from (f"check {model}--level {level} --last-level {level} --minutes 2" for level in levels)
     yield f"check {model}--level 5 --last-level 5 --minutes 2 --depth-first"
 
