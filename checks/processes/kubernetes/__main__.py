@@ -15,7 +15,6 @@ import traceback
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from checks.support.harness import skip
 from checks.processes.kubernetes import control_plane, network
 from checks.processes.kubernetes.nodes import Nodes
 from checks.processes.kubernetes.release import Release
@@ -46,7 +45,7 @@ def isolate(args: argparse.Namespace) -> int:
     if os.geteuid() != 0:
         sys.exit("the namespaces need root")
     if not args.old:
-        skip("without --old, upgrades change only the image's tag")
+        print("Without --old, upgrades change only the image's tag.", flush=True)
     directory = tempfile.mkdtemp(prefix="quorate-kubernetes-")
     unshare = ["setpriv", "--pdeathsig=KILL", "unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
     command = [*unshare, sys.executable, *sys.orig_argv[1:], "--inside", directory]
