@@ -23,10 +23,8 @@ import sys
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import Any
 
-from checks.benchmarks.side_by_side import Cost, Load, Results, argument_parser, cpu_seconds, measure, memory_mib, pids, prepare, wait_until_idle
-from checks.protocols.consul.api import Client
+from checks.benchmarks.side_by_side import Cost, Load, Results, argument_parser, cpu_seconds, measure, memory_mib, pids, prepare, request, wait_until_idle
 from checks.protocols.consul.servers import CACHE, Consul, Quorate, Servers
 
 GENERATOR = CACHE / "consul-load"
@@ -48,14 +46,6 @@ class ConsulWithServices(Consul):
     def command(self, i: int) -> list[str]:
         (services := self.directory / f"services{i}").mkdir(exist_ok=True)
         return [*super().command(i), f"-config-dir={services}"]
-
-
-def request(address: str, method: str, target: str, body: object = None) -> Any:
-    with Client(address, timeout=300) as client:
-        response = client.request(method, target, body)
-    if response.status != 200:
-        raise RuntimeError(f"{method} {target}: status {response.status}: {response.text[:200]}")
-    return response.json() if response.body else None
 
 
 def register(cluster: Servers, services: int, ports: dict[str, float]) -> None:
@@ -116,7 +106,7 @@ class Benchmark:
         flags = ["--consul-check-networks=127.0.0.0/8"]
         with Quorate(self.binary, MEMBERS, flags) if system == "quorate" else ConsulWithServices(MEMBERS, limits) as cluster:
             try:
-                print(f"{system}: processes {pids(cluster)}, leader {cluster.pids[cluster.leader()]}", file=sys.stderr)
+                print(f"{system}: processes {pids(cluster)}, leader {cluster.processes[cluster.leader()].pid}", file=sys.stderr)
                 if fill:
                     with self.load(cluster, "fill") as load:
                         load.read()

@@ -7,8 +7,6 @@ recursive delete. The exit code is 1 if a step of Quorate causes an election, ex
 Use a release build on an idle machine. The disk of TMPDIR needs `--members` + 2 times `--gib`.
 """
 
-import base64
-import http.client
 import json
 import os
 import shutil
@@ -18,13 +16,14 @@ import sys
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from checks.benchmarks.side_by_side import MIB, Results, argument_parser, memory_mib
-from checks.support.harness import Cluster, Failed, Member, Place, Timeout, environment, free_port, wait_for
+from checks.benchmarks.side_by_side import MIB, Results, argument_parser, memory_mib, request
+from checks.support.harness import Cluster, Failed, Member, Place, Timeout, b64, environment, free_port, wait_for
+from checks.support.harness.commands import output
 
 PODS, PODS_PER_NODE, POD_BYTES, POD_DIGITS = b"/bench/registry/pods/", 500, 4096, 12
 # The steady load has keys of its own.
@@ -35,20 +34,6 @@ COMPACTED = "required revision has been compacted"
 STEP_SECONDS = 3600
 
 
-def encoded(data: bytes) -> str:
-    return base64.b64encode(data).decode()
-
-
-def request(url: str, method: str, path: str, body: object = None, timeout: float = STEP_SECONDS) -> Any:
-    with closing(http.client.HTTPConnection(url.removeprefix("http://"), timeout=timeout)) as connection:
-        connection.request(method, path, None if body is None else json.dumps(body))
-        response = connection.getresponse()
-        text = response.read()
-        if response.status != 200:
-            raise Failed(f"{path}: status {response.status}: {text[:300]!r}")
-        return json.loads(text)
-
-
 def call(member: Member, method: str, timeout: float = STEP_SECONDS, **fields: object) -> Any:
     return request(member.place.client_url, "POST", f"/v3/{method}", fields, timeout)
 
@@ -56,7 +41,7 @@ def call(member: Member, method: str, timeout: float = STEP_SECONDS, **fields: o
 def finds(member: Member, key: bytes, end: bytes = b"", serializable: bool = False) -> bool | None:
     """Whether a key of the range exists. None if the member does not answer."""
     with suppress(OSError, Failed):
-        return "kvs" in call(member, "kv/range", 5, key=encoded(key), range_end=encoded(end), limit=1, serializable=serializable)
+        return "kvs" in call(member, "kv/range", 5, key=b64(key), range_end=b64(end), limit=1, serializable=serializable)
     return None
 
 
@@ -95,10 +80,7 @@ class Run:
         return [self.quorate, *words, f"--endpoints={member.place.client_url}"]
 
     def command(self, command: Sequence[str]) -> str:
-        done = subprocess.run(command, capture_output=True, text=True, env=environment(), timeout=STEP_SECONDS)
-        if done.returncode:
-            raise Failed(f"{' '.join(command[1:3])}: {done.stderr[-500:]}{done.stdout[-500:]}")
-        return done.stdout
+        return output(*command, seconds=STEP_SECONDS)
 
     def bench(self, member: Member, *words: str) -> "subprocess.Popen[bytes]":
         options = [f"--key-space={STEADY_KEYS}", f"--duration={STEP_SECONDS}s", "--timeout=600s", "-o", "json"]
@@ -115,9 +97,8 @@ class Run:
         lists = self.bench(first, "range", "--limit=500", "--rate=2", "--clients=1")
         try:
             time.sleep(1)
-            began = time.monotonic()
-            yield
-            self.results.add(f"{name}, s", self.name, time.monotonic() - began)
+            with self.timed(name):
+                yield
         finally:
             for load in (puts, lists):
                 load.send_signal(signal.SIGINT)
@@ -155,7 +136,7 @@ class Run:
         member.wait_until("the delete", is_done)
 
     def compact(self, member: Member) -> None:
-        revision = call(member, "kv/put", key=encoded(b"last"))["header"]["revision"]
+        revision = call(member, "kv/put", key=b64(b"last"))["header"]["revision"]
         self.command(self.client(member, "compaction", "--physical", revision, f"--command-timeout={STEP_SECONDS}s"))
 
 
@@ -209,7 +190,7 @@ class Store:
             end = self.pod(0.5)
             run.delete(
                 leader,
-                lambda: call(leader, "kv/deleterange", key=encoded(PODS), range_end=encoded(end)),
+                lambda: call(leader, "kv/deleterange", key=b64(PODS), range_end=b64(end)),
                 lambda: finds(leader, self.pod(0.25)) is False,
             )
         with self.step("compaction"):
@@ -223,11 +204,10 @@ class Store:
         members = list(self.cluster.members)
 
         def add() -> Any:
-            # etcd refuses a change until it has been connected to all members for a while.
-            with suppress(Failed):
-                return call(leader, "cluster/member/add", peerURLs=[learner.place.peer_url], isLearner=True)
+            return call(leader, "cluster/member/add", peerURLs=[learner.place.peer_url], isLearner=True)
 
-        added = wait_for("the learner to be added", add, 60, 1)
+        # etcd refuses a change until it has been connected to all members for a while.
+        added = wait_for("the learner to be added", add, 60, 1, tolerate=(Failed,))
         try:
             with self.step("new learner", members):
                 before = cpu_seconds(leader)
@@ -278,11 +258,11 @@ def measure_deletes(run: Run, keys: int) -> None:
         member = cluster.members[0]
         call(member, "lease/grant", ID=lease, TTL=24 * 3600)
         for batch in names(KEYS_PER_TXN):
-            call(member, "kv/txn", success=[{"request_put": {"key": encoded(key.encode()), "lease": lease}} for key in batch])
+            call(member, "kv/txn", success=[{"request_put": {"key": b64(key), "lease": lease}} for key in batch])
         member.shut_down()
         filled = shutil.copytree(member.place.data_dir, f"{cluster.dir}/filled")
         deletes = {
-            "a range": lambda: call(member, "kv/deleterange", key=encoded(b"k/"), range_end=encoded(b"k0")),
+            "a range": lambda: call(member, "kv/deleterange", key=b64(b"k/"), range_end=b64(b"k0")),
             "a lease": lambda: call(member, "lease/revoke", ID=lease),
         }
         last = b"k/%09d" % (keys - 1)
@@ -296,11 +276,11 @@ def measure_deletes(run: Run, keys: int) -> None:
             measure(name, member, send, lambda: finds(member, last) is False)
         if run.is_quorate:
             for batch in names(CONSUL_KEYS_PER_TXN):
-                request(consul, "PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key}} for key in batch])
+                request(consul, "PUT", "/v1/txn", [{"KV": {"Verb": "set", "Key": key}} for key in batch], STEP_SECONDS)
             row = b"__quorate/consul/kv/" + last
             if not finds(member, row):
                 raise Failed(f"Consul's last key is not stored as {row!r}")
-            measure("Consul", member, lambda: request(consul, "DELETE", "/v1/kv/k/?recurse"), lambda: finds(member, row) is False)
+            measure("Consul", member, lambda: request(consul, "DELETE", "/v1/kv/k/?recurse", timeout=STEP_SECONDS), lambda: finds(member, row) is False)
 
 
 def main() -> int:

@@ -13,8 +13,10 @@ import time
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Self
+from typing import Any, Self
 
+from checks.support.harness import Failed
+from checks.protocols.consul.api import Client
 from checks.support.harness.servers import Servers
 
 # Members are idle when they use less than this many cores for two intervals.
@@ -115,6 +117,14 @@ class Load:
     def ask(self) -> dict[str, float]:
         self.input.write(b"\n")
         return self.read()
+
+
+def request(address: str, method: str, target: str, body: object = None, timeout: float = 300) -> Any:
+    with Client(address.removeprefix("http://"), timeout) as client:
+        response = client.request(method, target, body)
+    if response.status != 200:
+        raise Failed(f"{method} {target}: status {response.status}: {response.text[:300]}")
+    return response.json() if response.body else None
 
 
 def pids(cluster: Servers) -> list[int]:

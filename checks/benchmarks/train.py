@@ -8,9 +8,7 @@ import contextlib
 import http.client
 import json
 import os
-import socket
 import ssl
-import struct
 import subprocess
 import sys
 import tempfile
@@ -20,6 +18,8 @@ from functools import partial
 from pathlib import Path
 
 from checks.support.harness import Cluster, free_ports
+from checks.protocols.zookeeper.compare_values import OPEN, PERSISTENT
+from checks.protocols.zookeeper.wire import Connection, Op, Reply
 
 KEYS = "--key-size=40 --key-space=30000"
 # Arguments of `quorate bench`, each with its number of operations. The loads of one line run together.
@@ -32,35 +32,26 @@ PHASES = [
     {"range --clients=40": 30_000, "txn --clients=30": 10_000, "range --serializable --clients=4": 10_000},
     {"range --limit=300 --clients=1": 200, "put --value-size=20000 --clients=4": 1000, "connect --clients=4": 200},
 ]
-CREATE, DELETE, GET_DATA, SET_DATA, GET_CHILDREN = 1, 2, 4, 5, 8
-
-
-def jute(data: bytes) -> bytes:
-    return struct.pack(">i", len(data)) + data
 
 
 def zookeeper_client(port: int, name: int) -> None:
-    with socket.create_connection(("127.0.0.1", port), timeout=60) as connection, connection.makefile("rb") as reader:
+    with contextlib.closing(Connection(f"127.0.0.1:{port}")) as connection:
 
-        def exchange(frame: bytes) -> bytes:
-            connection.sendall(jute(frame))
-            return reader.read(int.from_bytes(reader.read(4), "big"))
+        def call(*request: object) -> None:
+            connection.send([request])
+            if not isinstance(reply := connection.receive(), Reply) or reply.error:
+                raise RuntimeError(f"the ZooKeeper request {request} failed: {reply}")
 
-        def call(operation: int, path: str, rest: bytes) -> None:
-            if exchange(struct.pack(">ii", 1, operation) + jute(path.encode()) + rest)[12:16] != bytes(4):
-                raise RuntimeError(f"ZooKeeper operation {operation} on {path} failed")
-
-        exchange(struct.pack(">iqiq", 0, 0, 30_000, 0) + jute(bytes(16)) + b"\0")
-        value, any_version = jute(os.urandom(60)), struct.pack(">i", -1)
-        node = value + struct.pack(">ii", 1, 31) + jute(b"world") + jute(b"anyone") + bytes(4)
-        call(CREATE, f"/{name}", node)
+        connection.handshake(30_000, 0, bytes(16), 0, b"\0")
+        value, any_version = os.urandom(60), -1
+        call(Op.CREATE, f"/{name}", value, OPEN, PERSISTENT)
         for number in range(300):
-            call(CREATE, f"/{name}/{number}", node)
-            call(SET_DATA, f"/{name}/{number // 2}", value + any_version)
-            call(GET_DATA, f"/{name}/{number // 2}", b"\0")
+            call(Op.CREATE, f"/{name}/{number}", value, OPEN, PERSISTENT)
+            call(Op.SET_DATA, f"/{name}/{number // 2}", value, any_version)
+            call(Op.GET_DATA, f"/{name}/{number // 2}", False)
         for number in range(50):
-            call(GET_CHILDREN, f"/{name}", b"\0")
-            call(DELETE, f"/{name}/{number}", any_version)
+            call(Op.GET_CHILDREN, f"/{name}", False)
+            call(Op.DELETE, f"/{name}/{number}", any_version)
 
 
 def http_client(port: int, requests: list[tuple[str, str, str]]) -> None:

@@ -20,8 +20,10 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
-from checks.support.harness import Cluster, Member, Place, skip
-from checks.protocols.etcd.snapshots import b64, everything, fill, post
+from checks.support.harness import Cluster, Member, Place, Report, b64, skip
+from checks.support.harness.commands import output
+from checks.support.harness.gateway import post
+from checks.protocols.etcd.snapshots import everything, fill
 from checks.processes import strace
 
 CALLS = "mkdir,mkdirat,write,pwrite64,pwritev,fsync,fdatasync,ftruncate,fallocate,rename,renameat,renameat2,unlink,unlinkat"
@@ -63,7 +65,7 @@ def spread(last: int, points: int) -> list[int]:
 class Interrupted:
     def __init__(self, quorate: str, scratch: str, points: int) -> None:
         self.quorate, self.scratch, self.points = quorate, scratch, points
-        self.passed, self.failures = 0, list[str]()
+        self.report = Report()
 
     def run(self, name: str, words: list[str], expected: dict[str, object], faults: list[tuple[str, str]]) -> None:
         """Interrupts a command that takes `--data-dir`, with each fault at each point."""
@@ -71,9 +73,7 @@ class Interrupted:
         command = [self.quorate, *words, "--data-dir", dir]
         undisturbed = ["strace", "-f", "-e", f"trace={CALLS}", "-e", "signal=none", "-o", trace, *command]
         shutil.rmtree(dir, ignore_errors=True)
-        done = subprocess.run(undisturbed, capture_output=True, text=True, timeout=PATIENCE)
-        if done.returncode != 0:
-            raise RuntimeError(f"{name}: {done.stderr}")
+        output(*undisturbed, seconds=PATIENCE)
 
         def attempt(where: str, fault: list[str]) -> bool:
             shutil.rmtree(dir, ignore_errors=True)
@@ -82,10 +82,10 @@ class Interrupted:
                 # A handler of the signal exits with 128 plus its number.
                 hit = "INJECTED" in lines.read() or any(first.returncode in (-number, 128 + number) for number in (signal.SIGKILL, signal.SIGTERM))
             if first.returncode != 0 and not hit:
-                self.failures.append(f"{where}: ended with {first.returncode} without a fault, {first.stderr.strip()}")
+                self.report.fail(f"{where}: ended with {first.returncode} without a fault, {first.stderr.strip()}")
             self.check_refused(where, dir)
             if hit and "ENOSPC" in where and (first.returncode == 0 or not re.search("full|space", first.stderr)):
-                self.failures.append(f"{where}: ended with {first.returncode}, {first.stderr.strip()}")
+                self.report.fail(f"{where}: ended with {first.returncode}, {first.stderr.strip()}")
             else:
                 self.check(where, command, dir, expected)
             return hit
@@ -102,7 +102,7 @@ class Interrupted:
                 hits += attempt(f"{name}, {fault} at call {point} of {last}", options)
             print(f"{name}, {fault}: {last} calls, hit at {hits} of {len(points)}", flush=True)
             if hits <= len(points) // 2:
-                self.failures.append(f"{name}, {fault}: most faults hit nothing")
+                self.report.fail(f"{name}, {fault}: most faults hit nothing")
 
     def check_refused(self, where: str, dir: str) -> None:
         """No server starts on an incomplete directory. The first call creates the directory, so a fault there leaves no trace."""
@@ -110,26 +110,23 @@ class Interrupted:
             return
         try:
             with member([self.quorate, "serve"], dir, faults=("refused-start",)):
-                self.failures.append(f"{where}: a server starts on the incomplete directory")
+                self.report.fail(f"{where}: a server starts on the incomplete directory")
         except RuntimeError as error:
             if "incomplete restore" not in str(error):
-                self.failures.append(f"{where}: {error}")
+                self.report.fail(f"{where}: {error}")
 
     def check(self, where: str, command: list[str], dir: str, expected: dict[str, object]) -> None:
         again = subprocess.run(command, capture_output=True, text=True, timeout=PATIENCE)
         if again.returncode != 0 and DONE_BEFORE not in again.stderr:
-            self.failures.append(f"{where}: the same command again: {again.stderr.strip()}")
+            self.report.fail(f"{where}: the same command again: {again.stderr.strip()}")
             return
         try:
             with member([self.quorate, "serve"], dir) as endpoint:
                 found = everything(endpoint)
         except RuntimeError as error:
-            self.failures.append(f"{where}: {error}")
+            self.report.fail(f"{where}: {error}")
             return
-        if found == expected:
-            self.passed += 1
-        else:
-            self.failures.append(f"{where}: it has {found['revision']}, not {expected['revision']}, or other contents")
+        self.report.check(where, found == expected, f"it has {found['revision']}, not {expected['revision']}, or other contents")
 
 
 class Moves:
@@ -185,11 +182,11 @@ class Moves:
         self.member.judge.recovered()
         self.every.check_refused(where, self.dir)
         if first and "ENOSPC" in where and not re.search("full|space", first):
-            self.every.failures.append(f"{where}: {first}")
+            self.every.report.fail(f"{where}: {first}")
         elif failure := self.start():
-            self.every.failures.append(f"{where}: the same command again: {failure}")
+            self.every.report.fail(f"{where}: the same command again: {failure}")
         else:
-            self.every.passed += 1
+            self.every.report.ok(where)
         return bool(re.search("full|space", first)) if "ENOSPC" in where else first.startswith(f"it has ended with -{signal.SIGKILL:d}:")
 
 
@@ -222,9 +219,7 @@ def main() -> None:
                 for server in cluster.members:
                     server.kill()
                 every.run("import", ["import", "--from-etcd", f"{cluster.dir}/n1"], expected, FAULTS)
-    print("\n".join(every.failures))
-    print(f"{every.passed} passed, {len(every.failures)} failed")
-    raise SystemExit(1 if every.failures else 0)
+    raise SystemExit(every.report.finish())
 
 
 if __name__ == "__main__":

@@ -7,8 +7,8 @@ import re
 from collections.abc import Sequence
 from typing import Any
 
-from checks.support.harness import Failed
-from checks.processes.clients.etcd import PASSWORD, b64
+from checks.support.harness import Failed, b64
+from checks.processes.clients.etcd import PASSWORD
 from checks.processes.clients.store import Conflict, Expired, Http, NoSpace, Rejected, Store, Target, Unavailable, Unknown
 
 PORT = 8500

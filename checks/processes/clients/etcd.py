@@ -7,7 +7,7 @@ from collections.abc import Generator, Sequence
 from contextlib import suppress
 from typing import Any
 
-from checks.support.harness import Failed
+from checks.support.harness import Failed, b64
 from checks.processes.clients.store import Conflict, Expired, Http, NoSpace, Rejected, Store, Target, Unavailable, Unknown
 
 PORT = 2379
@@ -27,10 +27,6 @@ ERRORS: dict[str, type[Unavailable]] = {
     "etcdserver: server stopped": Unknown,
 }
 Json = dict[str, Any]
-
-
-def b64(data: str | bytes) -> str:
-    return base64.b64encode(data.encode() if isinstance(data, str) else data).decode()
 
 
 def prefix_range(prefix: str) -> Json:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from http.client import HTTPConnection, HTTPResponse, HTTPSConnection, IncompleteRead
 from typing import TypeVar
 
-from checks.support.harness import Failed, wait_for
+from checks.support.harness import wait_for
 
 # Seconds after which a client gives up on a request and moves to another member.
 TIMEOUT = 15
@@ -48,20 +48,8 @@ class Expired(Unknown):
 
 def retry(what: str, action: Callable[[], T]) -> T:
     """Repeats an idempotent action while it ends with an expected error."""
-    errors: list[Unavailable] = []
-
-    def attempt() -> list[T]:
-        try:
-            return [action()]
-        except Unavailable as error:
-            errors.append(error)
-            return []
-
-    try:
-        result: T = wait_for(what, attempt)[0]
-    except Failed as failure:
-        raise Failed(f"{failure} (last expected error: {errors[-1:]})") from None
-    return result
+    # The list is true, even if the result is not.
+    return wait_for(what, lambda: [action()], tolerate=(Unavailable,))[0]
 
 
 @dataclass

@@ -1,8 +1,6 @@
 """A ZooKeeper client over TLS, which takes its session from member to member. Only its certificate has access to its nodes."""
 
 import random
-import socket
-from collections import deque
 from collections.abc import Sequence
 from typing import Any
 
@@ -23,16 +21,6 @@ ERRORS: dict[int, type[Unavailable]] = {
     SESSION_EXPIRED: Expired,
     QUOTA_EXCEEDED: NoSpace,
 }
-
-
-class TlsConnection(Connection):
-    def __init__(self, target: Target, host: str) -> None:
-        assert target.context
-        self.socket = target.context.wrap_socket(socket.create_connection((host, PORT), TIMEOUT), server_hostname=host)
-        self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self.input = self.socket.makefile("rb")
-        self.xid = 0
-        self.pending = deque()
 
 
 class ZooKeeper(Store):
@@ -62,7 +50,7 @@ class ZooKeeper(Store):
         self.disconnect()
         host = self.rng.choice(self.target.hosts())
         try:
-            self.connection = TlsConnection(self.target, host)
+            self.connection = Connection(f"{host}:{PORT}", TIMEOUT, self.target.context)
             reply = self.connection.handshake(SESSION_MS, self.session, self.password, self.zxid, b"\0")
         except OSError:
             reply = None

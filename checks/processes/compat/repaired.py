@@ -12,8 +12,8 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-from checks.support.harness import Member, Place, environment, member_flags
-from checks.protocols.etcd.backups import b64, wait_for
+from checks.support.harness import Member, Place, b64, environment, member_flags
+from checks.protocols.etcd.backups import wait_for
 from checks.processes.damage import PIVOT, diverge
 
 # The data of a former cluster, which may have the only copy of a write.

@@ -19,8 +19,8 @@ from typing import Any
 
 from checks.support import harness
 from checks.processes.compat import repaired, witnessed
-from checks.support.harness import Place, environment, free_ports, member_flags
-from checks.protocols.etcd.backups import b64, wait_for
+from checks.support.harness import Place, b64, environment, free_ports, member_flags
+from checks.protocols.etcd.backups import wait_for
 from checks.protocols.zookeeper.wire import Connection, Op, Reply, Request
 
 EVERYTHING = {"key": b64("app/"), "range_end": b64("app0")}

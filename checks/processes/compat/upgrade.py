@@ -12,8 +12,8 @@ import time
 from pathlib import Path
 from typing import Any
 
-from checks.support.harness import Cluster, environment
-from checks.protocols.etcd.backups import UNAVAILABLE, Client, b64, wait_for
+from checks.support.harness import Cluster, b64, environment
+from checks.protocols.etcd.backups import UNAVAILABLE, Client, wait_for
 
 MEMBERS = range(3)
 WRITERS_PER_MEMBER = 2

@@ -13,8 +13,9 @@ from pathlib import Path
 from typing import Any
 
 from checks.processes.compat.repaired import post
-from checks.support.harness import Member, Place, environment, member_flags
-from checks.protocols.etcd.backups import b64, wait_for
+from checks.support.harness import Member, Place, b64, member_flags
+from checks.support.harness.commands import execute
+from checks.protocols.etcd.backups import wait_for
 
 KEY_FILE = "--backup-key-file=key"
 # The log has the witness's URL, so the addresses are fixed.
@@ -44,23 +45,13 @@ def servers(binary: Path, home: Path) -> Iterator[tuple[Member, Member]]:
 
 def read(member: Member) -> Any:
     """Its keys, as soon as it serves."""
-    response: dict[str, Any] = {}
-
-    def has_answered() -> bool:
-        response.update(post(member, "v3/kv/range", key=b64("a"), range_end=b64("z")))
-        return True
-
-    member.wait_until(f"{member.name} to serve", has_answered, 120)
+    response = member.wait_until(f"{member.name} to serve", lambda: post(member, "v3/kv/range", key=b64("a"), range_end=b64("z")), 120)
     return response.get("kvs", [])
-
-
-def run(binary: Path, home: Path, *words: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run([binary, *words], cwd=home, env=environment(), capture_output=True, text=True, timeout=300)
 
 
 def record(binary: Path, home: Path) -> None:
     def retry(*words: str) -> None:
-        wait_for(" ".join(words), lambda: run(binary, home, *words).returncode == 0)
+        wait_for(" ".join(words), lambda: execute(binary, *words, cwd=home).returncode == 0)
 
     home.mkdir()
     subprocess.run(["age-keygen", "--output", home / "key"], check=True, capture_output=True)
@@ -69,7 +60,7 @@ def record(binary: Path, home: Path) -> None:
         for member in (survivor, outdated):
             member.command += [f"--initial-witness={PLACES['witness'].client_url}/record", "--backup-to=archive", KEY_FILE]
             member.start()
-        wait_for("the witness", lambda: json.loads(run(binary, home, "witness", "status", "-o", "json", at).stdout).get("has_vote"))
+        wait_for("the witness", lambda: json.loads(execute(binary, "witness", "status", "-o", "json", at, cwd=home).stdout).get("has_vote"))
         retry("put", "both", "1", at)
         retry("backup", "verify", "--from=archive", KEY_FILE)
         read(outdated)
@@ -92,9 +83,9 @@ def check(binary: Path, home: Path) -> list[str]:
             found[f"{member.name} with the witness"] = read(member)
     for name, command in {"archive": ["restore", "--from=archive"], "snapshot": ["snapshot", "restore", "snapshot.db"]}.items():
         member = Member.alone([str(binary), "serve"], Place.local(f"{home}/from-{name}"))
-        if "encrypted" not in run(binary, home, *command, f"--data-dir=keyless-{name}").stderr:
+        if "encrypted" not in execute(binary, *command, f"--data-dir=keyless-{name}", cwd=home).stderr:
             raise RuntimeError(f"the {name} needs no key")
-        if (done := run(binary, home, *command, KEY_FILE, *member.identity())).returncode:
+        if (done := execute(binary, *command, KEY_FILE, *member.identity(), cwd=home)).returncode:
             raise RuntimeError(f"the encrypted {name}: {done.stderr}")
         with member:
             found[f"the encrypted {name}"] = read(member)

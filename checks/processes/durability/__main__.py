@@ -13,14 +13,13 @@ Usage: python3 -m checks.processes.durability QUORATE ETCD-CLIENT-PROGRAM
 import http.client
 import json
 import os
-import subprocess
 import sys
 import tempfile
 import threading
-from base64 import b64encode
 from collections.abc import Iterator
 
-from checks.support.harness import Cluster, skip
+from checks.support.harness import Cluster, Report, b64, skip
+from checks.support.harness.commands import output
 from checks.processes import strace
 from checks.processes.durability.doctored import DOCTORED, NotApplicable
 from checks.processes.durability.verdict import Lines, Puts, Verdict
@@ -69,11 +68,8 @@ def without_preparation(path: str) -> Iterator[str]:
 
 def grpc_puts(program: str, endpoints: list[str]) -> Puts:
     """Puts through the Rust client: revisions by key."""
-    command = [program, "puts", str(GRPC_CLIENTS), str(GRPC_PUTS), *endpoints]
-    run = subprocess.run(command, capture_output=True, timeout=600)
-    if run.returncode:
-        raise RuntimeError(f"{command} failed: {run.stderr.decode()}")
-    return {key: int(revision) for key, revision in (line.split() for line in run.stdout.splitlines())}
+    lines = output(program, "puts", str(GRPC_CLIENTS), str(GRPC_PUTS), *endpoints).splitlines()
+    return {key.encode(): int(revision) for key, revision in map(str.split, lines)}
 
 
 def json_puts(number: int, endpoint: str, revisions: Puts) -> None:
@@ -81,7 +77,7 @@ def json_puts(number: int, endpoint: str, revisions: Puts) -> None:
     connection = http.client.HTTPConnection(endpoint.removeprefix("http://"), timeout=60)
     for put in range(JSON_PUTS):
         key = f"json-{number}-{put};".encode()
-        body = json.dumps({"key": b64encode(key).decode(), "value": b64encode(b"y" * 50).decode()})
+        body = json.dumps({"key": b64(key), "value": b64(b"y" * 50)})
         connection.request("POST", "/v3/kv/put", body)
         answer = connection.getresponse()
         content = json.loads(answer.read())
@@ -115,27 +111,24 @@ def prove(quorate: list[str], client: str, dir: str) -> tuple[Lines, Puts, Verdi
     return lines, acknowledged, verdict
 
 
-def check_doctored(lines: Lines, acknowledged: Puts, verdict: Verdict) -> tuple[int, list[str]]:
-    """Tampered traces: how many were objected to, and the names of those that were not."""
-    caught, missed = 0, []
+def check_doctored(report: Report, lines: Lines, acknowledged: Puts, verdict: Verdict) -> None:
+    """Each tampered trace must be objected to."""
     for doctor in DOCTORED:
         what = str(doctor.__doc__).splitlines()[0].rstrip(".")
         try:
             changed, expected = doctor(lines, acknowledged, verdict)
         except NotApplicable as reason:
-            missed.append(f"{what}: cannot be tried, {reason}")
+            report.fail(f"{what}: cannot be tried, {reason}")
             continue
         try:
             objections = set(Verdict(changed, acknowledged).objections)
         except Unclear as unclear:
-            missed.append(f"{what}: {unclear}")
+            report.fail(f"{what}: {unclear}")
             continue
         if objections and expected <= objections:
-            caught += 1
-            print(f"objects to {len(objections)} puts: {what}")
+            report.ok(f"objects to {len(objections)} puts: {what}")
         else:
-            missed.append(f"{what}: {len(objections)} objections, {len(expected - objections)} are missing")
-    return caught, missed
+            report.fail(f"{what}: {len(objections)} objections, {len(expected - objections)} are missing")
 
 
 def check_without_syncs(quorate: list[str], dir: str) -> bool:
@@ -149,21 +142,16 @@ def check_without_syncs(quorate: list[str], dir: str) -> bool:
     return bool(acknowledged) and objections.keys() == acknowledged.keys()
 
 
-def check(quorate: list[str], client: str, dir: str) -> tuple[int, list[str]]:
-    """Everything: how many checks passed, and what failed."""
+def check(report: Report, quorate: list[str], client: str, dir: str) -> None:
     lines, acknowledged, verdict = prove(quorate, client, dir)
-    failures = [f"{key.decode()} {objection}" for key, objection in verdict.objections.items()]
-    passed = len(acknowledged) - len(failures)
+    for key, objection in verdict.objections.items():
+        report.fail(f"{key.decode()} {objection}")
+    report.passed += len(acknowledged) - len(verdict.objections)
     if len(acknowledged) < GRPC_PUTS:
-        failures.append(f"only {len(acknowledged)} puts were acknowledged")
-    if failures:
-        return passed, failures
-    caught, missed = check_doctored(lines, acknowledged, verdict)
-    if check_without_syncs(quorate, dir):
-        caught += 1
-    else:
-        missed.append("servers without syncs go unnoticed")
-    return passed + caught, missed
+        report.fail(f"only {len(acknowledged)} puts were acknowledged")
+    if not report.failed:
+        check_doctored(report, lines, acknowledged, verdict)
+        report.check("servers without syncs", check_without_syncs(quorate, dir), "they go unnoticed")
 
 
 def main() -> None:
@@ -173,12 +161,10 @@ def main() -> None:
     if reason := strace.missing():
         return skip(reason)
     quorate, client = [os.path.abspath(arguments[0]), "serve"], os.path.abspath(arguments[1])
+    report = Report(verbose=True)
     with tempfile.TemporaryDirectory(prefix="durability-") as dir:
-        passed, failures = check(quorate, client, dir)
-    for failure in failures:
-        print(f"FAILED {failure}")
-    print(f"{passed} passed, {len(failures)} failed")
-    sys.exit(1 if failures else 0)
+        check(report, quorate, client, dir)
+    sys.exit(report.finish())
 
 
 if __name__ == "__main__":

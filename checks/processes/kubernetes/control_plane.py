@@ -10,9 +10,9 @@ import threading
 from pathlib import Path
 from typing import Any
 
-from checks.support.harness import Member, Place
+from checks.support.harness import Failed, Member, Place
 from checks.processes.kubernetes.network import GATEWAY, SERVICES, in_url
-from checks.processes.kubernetes.support import Failed, Json, run, wait_for
+from checks.processes.kubernetes.support import Json, run, wait_for
 
 PORT = 6443
 CONTROLLERS = "statefulset,job,ttl-after-finished,garbagecollector,endpointslice,serviceaccount,disruption,persistentvolume-binder,pvc-protection"

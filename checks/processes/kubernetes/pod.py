@@ -18,13 +18,14 @@ import threading
 import time
 from pathlib import Path
 
+from checks.support.harness import ROOT, Failed
 from checks.support.harness.judge import Judge
 from checks.processes.kubernetes.control_plane import PORT, Api, Cache
 from checks.processes.kubernetes.network import GATEWAY, Sandbox, resolv_conf
-from checks.processes.kubernetes.support import REPOSITORY, Failed, Json
+from checks.processes.kubernetes.support import Json
 
 TICK = 0.2
-IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(.*)", (REPOSITORY / "packaging/container/Dockerfile").read_text(), re.M))
+IMAGE_ENV = dict(re.findall(r"^ENV (\w+)=(.*)", (ROOT / "packaging/container/Dockerfile").read_text(), re.M))
 
 
 @functools.cache

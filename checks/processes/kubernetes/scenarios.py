@@ -7,6 +7,7 @@ import urllib.request
 from collections.abc import Callable
 from pathlib import Path
 
+from checks.support.harness import ROOT
 from checks.processes.kubernetes.imports import migration, secure_migration, snapshot
 from checks.processes.kubernetes.kubeadm import kubeadm
 from checks.processes.kubernetes.network import in_url
@@ -14,7 +15,7 @@ from checks.processes.kubernetes.nodes import ZONES
 from checks.processes.kubernetes.release import WAIT, Release, is_ready
 from checks.processes.kubernetes.rendered import argo, kustomize
 from checks.processes.kubernetes.steps import create_archive, create_key, issue, lose_all_volumes, lose_nodes, lose_volume, require_authentication, scale
-from checks.processes.kubernetes.support import CHART, REPOSITORY, attempt, refused, require, run, wait_for
+from checks.processes.kubernetes.support import CHART, attempt, refused, require, run, wait_for
 from checks.processes.kubernetes.values import values
 
 OLD = "0.1.2"
@@ -134,7 +135,7 @@ def manifest(release: Release) -> None:
     released = Path(__file__).with_name(f"kubernetes-{OLD}.yaml").read_text()
     release.kubectl("apply", "--filename=-", stdin=released.replace("image: quorate", image))
     release.verify(f"apply the manifest of {OLD}", 3)
-    release.kubectl("apply", "--filename", REPOSITORY / "packaging/kubernetes.yaml")
+    release.kubectl("apply", "--filename", ROOT / "packaging/kubernetes.yaml")
     wait_for("the update", lambda: release.nodes.sets.all(release.namespace)[0]["metadata"]["generation"] == 2)
     release.verify("apply the current manifest", 3)
     lose_volume(release, "quorate-1")
@@ -193,7 +194,7 @@ def monitoring(release: Release) -> None:
     with urllib.request.urlopen(f"http://{in_url(pod['status']['podIP'])}:{port}/metrics", timeout=60) as metrics:
         require(b"etcd_server_has_leader" in metrics.read(), "the PodMonitor's port has no metrics")
     (group,) = release.api.call("GET", f"{operator}/prometheusrules/quorate")["spec"]["groups"]
-    sources = REPOSITORY / "packaging/monitoring"
+    sources = ROOT / "packaging/monitoring"
     require(len(group["rules"]) == (sources / "alerts.yml").read_text().count("- alert:"), "alerts are missing")
     for rule in group["rules"]:
         jobs = set(re.findall(r'job=~?"(.*?)"', rule["expr"]))

@@ -1,22 +1,18 @@
 """Running commands, and waiting for events."""
 
 import subprocess
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any, TypeVar
 
-REPOSITORY = Path(__file__).resolve().parents[3]
-CHART = REPOSITORY / "packaging/helm/quorate"
+from checks.support.harness import ROOT, Failed, waiting
+
+CHART = ROOT / "packaging/helm/quorate"
 # Seconds. Generous, because the machine may be busy.
 DEADLINE = 240
 
 Json = dict[str, Any]
 T = TypeVar("T")
-
-
-class Failed(Exception):
-    """A check did not hold."""
 
 
 def require(holds: object, message: str) -> None:
@@ -45,12 +41,4 @@ def refused(done: subprocess.CompletedProcess[str], reason: str) -> None:
 
 def wait_for(what: str, poll: Callable[[], T | None]) -> T:
     """Polls until the result is true. `Failed` counts as false until the deadline."""
-    deadline, last = time.monotonic() + DEADLINE, ""
-    while time.monotonic() < deadline:
-        try:
-            if result := poll():
-                return result
-        except Failed as failure:
-            last = f": {failure}"
-        time.sleep(0.25)
-    raise Failed(f"timed out waiting for {what}{last}")
+    return waiting.wait_for(what, poll, DEADLINE, interval=0.25, tolerate=(Failed,))

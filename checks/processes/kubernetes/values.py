@@ -2,8 +2,9 @@
 
 import json
 
+from checks.support.harness import ROOT
 from checks.processes.kubernetes.release import Release
-from checks.processes.kubernetes.support import CHART, REPOSITORY, attempt, refused, require, run
+from checks.processes.kubernetes.support import CHART, attempt, refused, require, run
 
 MISTAKES = {
     "replicas=6": "replicas",
@@ -70,7 +71,7 @@ OTHERS = {
 
 
 def values(release: Release) -> None:
-    run(REPOSITORY / "packaging/helm/manifest", "--check")
+    run(ROOT / "packaging/helm/manifest", "--check")
     run("helm", "lint", "--strict", CHART)
     release.passed("the chart passes Helm's lints, and the manifest is up to date")
 

@@ -5,8 +5,8 @@ import re
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from checks.support.harness import ROOT
-from checks.processes.limits.wire import Grpc, Http, Request, ZooKeeper, b64, field, jute, znodes
+from checks.support.harness import ROOT, b64
+from checks.processes.limits.wire import Grpc, Http, Request, ZooKeeper, field, jute, znodes
 
 CRATES = ROOT / "crates"
 VALUE = random.Random(1).randbytes(1_000_000)

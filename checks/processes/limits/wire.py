@@ -1,7 +1,6 @@
 """Minimal clients for HTTP/1, gRPC and ZooKeeper. Unlike client libraries, they can stop at any byte."""
 
 import asyncio
-import base64
 import json
 import struct
 from dataclasses import dataclass
@@ -13,11 +12,8 @@ DATA, HEADERS, RST_STREAM, SETTINGS, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 7, 8
 END_STREAM, END_HEADERS, ACK, INITIAL_WINDOW_SIZE = 1, 4, 1, 4
 
 
-def b64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
-
-
 def varint(number: int) -> bytes:
+    number &= 2**64 - 1
     return bytes([number]) if number < 128 else bytes([number & 127 | 128]) + varint(number >> 7)
 
 

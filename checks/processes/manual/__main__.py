@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from checks.support.harness import ROOT, Cluster, Failed, missing_program, skip
+from checks.support.harness import ROOT, Cluster, Failed, Report, missing_program, skip
 
 CONCEPTS = ROOT / "docs/concepts.md"
 GUIDE = ROOT / "docs/using-the-store.md"
@@ -103,19 +103,14 @@ def main() -> int:
     if "go" in options.only and (reason := missing_program("go")):
         skip(f"the Go examples: {reason}")
         options.only.remove("go")
-    failed = 0
+    report = Report(verbose=True)
     for name in options.only:
-        try:
+        with report.attempt(name):
             if name in PROGRAMS:
                 check_program(quorate, name)
             else:
                 check_commands(quorate)
-            print(f"ok: {name}", flush=True)
-        except (Failed, OSError, subprocess.SubprocessError) as error:
-            failed += 1
-            print(f"FAILED: {name}\n{error}", flush=True)
-    print(f"{len(options.only) - failed} passed, {failed} failed")
-    return 1 if failed else 0
+    return report.finish()
 
 
 if __name__ == "__main__":

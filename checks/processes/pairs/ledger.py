@@ -6,8 +6,8 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
-from checks.support.harness import Failed, Member
-from checks.processes.clients.etcd import b64, decode
+from checks.support.harness import Failed, Member, b64
+from checks.processes.clients.etcd import decode
 from checks.processes.damage import PIVOT
 from checks.processes.deployment import Deployment
 

@@ -4,8 +4,8 @@ import re
 from collections.abc import Callable
 from contextlib import suppress
 
-from checks.support.harness import Failed, Member
-from checks.processes.clients.etcd import Json, b64
+from checks.support.harness import Failed, Member, b64
+from checks.processes.clients.etcd import Json
 from checks.processes.clients.store import Unavailable
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults

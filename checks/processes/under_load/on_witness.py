@@ -6,9 +6,8 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 
-from checks.support.harness import Failed, Member, wait_for
+from checks.support.harness import Failed, Member, b64, wait_for
 from checks.processes import damage, witness_stores
-from checks.processes.clients.etcd import b64
 from checks.processes.deployment import Deployment
 from checks.processes.faults import Faults
 from checks.processes.run import Run

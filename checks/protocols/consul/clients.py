@@ -19,10 +19,10 @@
 The last four also restart every member in turn. With --consul, service discovery is omitted: there, an instance depends on its agent.
 """
 
-import argparse
 from collections.abc import Callable
 from pathlib import Path
 
+from checks.support.harness import Report
 from checks.protocols.consul import clients_discovery as discovery
 from checks.protocols.consul.clients_catalog import https
 from checks.protocols.consul.clients_cli import auth, cli
@@ -128,14 +128,11 @@ QUORATE_ONLY = ("auth", "https", "register", "haproxy", "cut-off", "partitions",
 
 
 def main(argv: list[str]) -> int:
-    options = argparse.ArgumentParser("python3 -m checks.protocols.consul clients", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    server = options.add_mutually_exclusive_group(required=True)
-    server.add_argument("quorate", nargs="?", type=Path, help="the Quorate binary")
-    server.add_argument("--consul", action="store_true", help=f"run against Consul, to validate the check (omits {', '.join(QUORATE_ONLY)})")
+    options = harness.parser("clients", __doc__, "consul")
+    options.epilog = f"--consul omits {', '.join(QUORATE_ONLY)}."
     options.add_argument("--only", nargs="+", choices=PARTS, metavar="PART", help="the parts to run (default: all)")
-    options.add_argument("--verbose", action="store_true", help="also print the checks that pass")
     arguments = options.parse_args(argv)
-    report = harness.Report(arguments.verbose)
+    report = Report(arguments.verbose)
     for name in arguments.only or [name for name in PARTS if arguments.quorate or name not in QUORATE_ONLY]:
         with report.part(name) as directory:
             PARTS[name](Part(arguments.quorate, report, directory))

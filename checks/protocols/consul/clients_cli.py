@@ -1,6 +1,5 @@
 """The consul command against a cluster: keys, export and import, `consul lock`, services, and tokens over TLS."""
 
-import base64
 import itertools
 import json
 import subprocess
@@ -9,7 +8,7 @@ from pathlib import Path
 from checks.protocols.consul.api import Client
 from checks.protocols.consul.clients_support import STABLE_LEADER, TIMEOUT, Part, follower, gated, holder, request
 from checks.protocols.consul.servers import Consul, Quorate, Servers, consul_binary
-from checks.support.harness import free_ports
+from checks.support.harness import b64, free_ports
 from checks.support.harness.certificates import Authority
 from checks.support.harness.servers import HOST
 from checks.protocols.zookeeper.harness import replace_leader
@@ -50,7 +49,7 @@ def export_and_import(part: Part, servers: Servers) -> None:
     def kv(address: str, *words: str, stdin: bytes = b"") -> bytes:
         return part.output([consul_binary(), "kv", *words], stdin, at(address))
 
-    entries = [{"key": key, "flags": flags, "value": base64.b64encode(value).decode()} for key, flags, value in ENTRIES]
+    entries = [{"key": key, "flags": flags, "value": b64(value)} for key, flags, value in ENTRIES]
     with Consul(1) as original:
         consul = original.addresses[0]
         kv(consul, "import", "-", stdin=json.dumps(entries).encode())

@@ -9,12 +9,11 @@ import itertools
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 
 from checks.protocols.consul.api import Client, Response
-from checks.protocols.consul.clients_support import Part, follower, wait_until
+from checks.protocols.consul.clients_support import Part, attempt, follower, wait_until
 from checks.protocols.consul.servers import Quorate
 from checks.support.harness import network
 
@@ -54,14 +53,7 @@ class Contest:
 
     def contend(self, member: int, client: Client) -> None:
         def put(target: str, body: object = None) -> Response | None:
-            """None if the outcome is unknown."""
-            with suppress(OSError):
-                response = client.put(target, body)
-                if response.status in (200, 404):
-                    return response
-                if response.status != 500:
-                    raise RuntimeError(f"PUT {target}: {response.status} {response.text!r}")
-            return None
+            return attempt(client, "PUT", target, body)
 
         # One session for each tenure, so that a delayed release cannot end a later one.
         while not self.stopped.wait(PAUSE):

@@ -11,9 +11,9 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from checks.protocols.consul.api import Response
+from checks.protocols.consul.api import Client, Response
 from checks.protocols.consul.servers import CACHE, Consul, Quorate, Servers
-from checks.support.harness import wait_for
+from checks.support.harness import Report, environment, wait_for
 from checks.protocols.zookeeper import harness
 
 # Seconds after which something is taken never to happen. No check depends on anything being faster than this.
@@ -34,7 +34,7 @@ class Part:
     """What a part runs with. `quorate` is None if it is to run against Consul."""
 
     quorate: Path | None
-    report: harness.Report
+    report: Report
     directory: Path
 
     def cluster(self, servers: Servers | None = None, flags: Sequence[str] = ()) -> AbstractContextManager[Servers]:
@@ -48,10 +48,7 @@ class Part:
         return self.quorate.resolve()
 
     def check(self, name: str, passed: bool, detail: object = "") -> None:
-        if passed:
-            self.report.ok(name)
-        else:
-            self.report.fail(f"{name}: {repr(detail)[:1000]}")
+        self.report.check(name, passed, repr(detail)[:1000])
 
     def equal(self, name: str, actual: object, expected: object) -> None:
         self.check(name, actual == expected, actual)
@@ -63,8 +60,7 @@ class Part:
         return result
 
     def environment(self, variables: Mapping[str, str] | None = None) -> dict[str, str]:
-        inherited = {name: value for name, value in os.environ.items() if not name.startswith(FOREIGN_PREFIXES)}
-        return {**inherited, "HOME": str(self.directory), "CHECKPOINT_DISABLE": "1", **(variables or {})}
+        return {**environment(FOREIGN_PREFIXES), "HOME": str(self.directory), **(variables or {})}
 
     def run(self, command: Command, stdin: bytes = b"", variables: Mapping[str, str] | None = None) -> subprocess.CompletedProcess[bytes]:
         environment = self.environment(variables)
@@ -133,19 +129,21 @@ def follower(servers: Servers) -> int:
     return (servers.leader() + 1) % servers.size
 
 
+def attempt(client: Client, method: str, target: str, body: object = None) -> Response | None:
+    """None if the outcome is unknown."""
+    with suppress(OSError):
+        response = client.request(method, target, body)
+        if response.status in (200, 404):
+            return response
+        if response.status != 500:
+            raise RuntimeError(f"{method} {target}: {response.status} {response.text!r}")
+    return None
+
+
 def request(servers: Servers, member: int, method: str, target: str, body: object = None) -> Response:
     """Repeats a request while the member is down or has no leader, so it must be safe to execute twice."""
-
-    def attempt() -> Response | None:
-        with suppress(OSError), servers.client(member) as client:
-            response = client.request(method, target, body)
-            if response.status in (200, 404):
-                return response
-            if response.status != 500:
-                raise RuntimeError(f"{method} {target}: {response.status} {response.text!r}")
-        return None
-
-    return wait_until(f"{method} {target}", attempt)
+    with servers.client(member) as client:
+        return wait_until(f"{method} {target}", lambda: attempt(client, method, target, body))
 
 
 def holder(servers: Servers, member: int, key: str) -> str | None:

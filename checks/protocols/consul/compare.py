@@ -10,6 +10,7 @@ import itertools
 from collections import Counter
 from collections.abc import Callable, Iterator
 
+from checks.support.harness import Report
 from checks.protocols.consul.compare_cases import CASES
 from checks.protocols.consul.compare_catalog import CatalogGenerator
 from checks.protocols.consul.compare_differences import known_differences
@@ -38,13 +39,12 @@ def clean_up(servers: Servers, root: str) -> None:
             raise RuntimeError(f"{servers.name} is unusable:\n" + "\n".join(map(servers.log_tail, range(servers.size))))
 
 
-def run_case(name: str, case: Case, pair: Pair) -> bool:
+def run_case(report: Report, name: str, case: Case, pair: Pair) -> None:
     try:
         case(pair)
-        return True
+        report.ok(name)
     except Difference as difference:
-        print(f"FAILED {name}", *pair.history, "", *str(difference).splitlines(), sep="\n  ", flush=True)
-        return False
+        report.fail("\n  ".join([name, *pair.history, "", *str(difference).splitlines()]))
     finally:
         pair.close()
         for side in pair.sides:
@@ -67,20 +67,16 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
             for seed in range(options.seed, options.seed + options.catalog_rounds):
                 yield f"dns-seed-{seed}", functools.partial(compare_dns, seed)
 
-    passed = failed = 0
+    report = Report()
     for name, case in cases():
-        if run_case(name, case, Pair(reference, subject, f"{name}/", counts)):
-            passed += 1
-        else:
-            failed += 1
-        if failed == MAX_FAILURES:
+        run_case(report, name, case, Pair(reference, subject, f"{name}/", counts))
+        if report.failed == MAX_FAILURES:
             break
     if options.verbose:
         for name, group in itertools.groupby(sorted(counts.items()), lambda item: item[0][0]):
             print(f"{name:>26}", *(f"{status}: {count}" for (_, status), count in group), sep="  ")
     print(f"{counts.total()} equal responses, not counting the reads that compare the state after each write")
-    print(f"{passed} passed, {failed} failed")
-    return int(failed > 0 or passed == 0)
+    return report.finish()
 
 
 def main(argv: list[str]) -> int:

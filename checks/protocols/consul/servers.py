@@ -8,12 +8,12 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 
 from checks.protocols.consul.api import Client
-from checks.support.harness import free_ports
+from checks.support.harness import ROOT, free_ports
 from checks.support.harness import servers as base
 from checks.support.harness.servers import HOST
 from checks.protocols.zookeeper.servers import download
 
-CACHE = Path(__file__).resolve().parents[3] / "target" / "consul"
+CACHE = ROOT / "target" / "consul"
 CONSUL = "consul=1.7.3"
 
 
@@ -48,10 +48,6 @@ class Servers(base.Servers):
     def __init__(self, members: int) -> None:
         super().__init__(members)
         self.dns_ports = free_ports(members)
-
-    @property
-    def urls(self) -> list[str]:
-        return [f"http://{address}" for address in self.addresses]
 
     def client(self, i: int = 0, timeout: float = 60) -> Client:
         return Client(self.addresses[i], timeout)
@@ -110,7 +106,7 @@ class Quorate(Servers):
         self.binary, self.flags = Path(binary).resolve(), list(flags)
 
     def command(self, i: int) -> list[str]:
-        ports = [f"--listen-consul-urls={self.urls[i]}", f"--listen-consul-dns={HOST}:{self.dns_ports[i]}"]
+        ports = [f"--listen-consul-urls=http://{self.addresses[i]}", f"--listen-consul-dns={HOST}:{self.dns_ports[i]}"]
         return [*self.serve_command(self.binary, i), *ports, *self.flags]
 
     def role(self, i: int) -> str | None:

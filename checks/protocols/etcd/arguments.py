@@ -2,10 +2,12 @@
 JSON gateway. What it is answered is what a real etcd answers in the same run: `run.py` compares them, so nothing is expected here.
 """
 
-import base64
 import json
 import subprocess
 import urllib.parse
+
+from checks.support.harness import b64
+from checks.processes.limits import wire
 
 TIMEOUT = 20
 
@@ -23,7 +25,6 @@ MESSAGES = {
     "Lease": {"ID": 1},
     "Alarm": {"action": 1, "memberID": 2, "alarm": 3},
     "Member": {"ID": 1},
-    "MoveLeader": {"targetID": 1},
 }
 
 # Path over HTTP, method over gRPC, message.
@@ -40,15 +41,6 @@ REMOVE = ("cluster/member/remove", "Cluster/MemberRemove", "Member")
 LOWEST = -(2**63)
 
 
-def varint(n):
-    n &= 2**64 - 1
-    out = bytearray()
-    while n > 0x7F:
-        out.append(n & 0x7F | 0x80)
-        n >>= 7
-    return bytes([*out, n])
-
-
 def encode(kind, message):
     """A message as protobuf."""
     out = b""
@@ -56,11 +48,7 @@ def encode(kind, message):
         field = MESSAGES[kind][name]
         number, inner = field if isinstance(field, tuple) else (field, None)
         for one in value if isinstance(value, list) else [value]:
-            if isinstance(one, int):
-                out += varint(number << 3) + varint(one)
-            else:
-                data = encode(inner, one) if inner else one
-                out += varint(number << 3 | 2) + varint(len(data)) + data
+            out += wire.field(number, encode(inner, one) if inner else one)
     return out
 
 
@@ -110,7 +98,7 @@ def as_json(message):
         return {name: as_json(value) for name, value in message.items()}
     if isinstance(message, list):
         return [as_json(one) for one in message]
-    return base64.b64encode(message).decode() if isinstance(message, bytes) else message
+    return b64(message) if isinstance(message, bytes) else message
 
 
 def over_http(session, path, message):

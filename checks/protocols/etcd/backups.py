@@ -5,7 +5,6 @@ survivor is recovered and takes more writes, until it is lost too. Then points o
 compared with what the clients recorded. The exit code is 1 if anything differs.
 """
 
-import base64
 import contextlib
 import datetime
 import http.client
@@ -18,13 +17,12 @@ import subprocess
 import sys
 import tempfile
 import threading
-import time
 import urllib.request
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from typing import Any
 
-from checks.support.harness import Cluster, Member, Timeout
+from checks.support.harness import Cluster, Member, Report, Timeout, b64, waiting
 from checks.protocols.etcd.seaweed import ObjectStore
 
 URL = "s3://backups/quorate"
@@ -35,18 +33,8 @@ Keys = list[dict[str, str]]
 UNAVAILABLE = (OSError, http.client.HTTPException, ValueError)
 
 
-def b64(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
-
-
 def wait_for(what: str, is_met: Callable[[], object]) -> None:
-    deadline = time.monotonic() + 2 * Timeout.seconds
-    while time.monotonic() < deadline:
-        with contextlib.suppress(*UNAVAILABLE):
-            if is_met():
-                return
-        time.sleep(0.1)
-    raise RuntimeError(f"timed out waiting for {what}")
+    waiting.wait_for(what, is_met, 2 * Timeout.seconds, interval=0.1, tolerate=UNAVAILABLE)
 
 
 class Client:
@@ -238,7 +226,7 @@ def main() -> None:
     quorate = os.path.abspath(sys.argv[1])
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]
-    wrong = 0
+    report = Report(verbose=True)
     with ObjectStore(sys.argv[2]) as store, tempfile.TemporaryDirectory() as directory:
         os.environ.update(store.variables())
         if sys.argv[3:]:
@@ -252,10 +240,8 @@ def main() -> None:
             acknowledged = {(at, key) for at, key in history.writes.items() if at <= revision}
             is_same = (found, keys) == (revision, history.states[revision])
             is_same &= acknowledged <= {(int(kv["mod_revision"]), kv["key"]) for kv in keys}
-            print(f"{name}: revision {revision}, {len(keys)} keys, {'as recorded' if is_same else 'DIFFERENT'}", flush=True)
-            wrong += not is_same
-    print(f"{len(points) - wrong} passed, {wrong} failed")
-    raise SystemExit(1 if wrong else 0)
+            report.check(f"{name}: revision {revision}, {len(keys)} keys", is_same, "not as recorded")
+    raise SystemExit(report.finish())
 
 
 if __name__ == "__main__":

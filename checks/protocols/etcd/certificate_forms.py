@@ -14,11 +14,11 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from checks.support.harness import Member, Place, Timeout, free_port
+from checks.support.harness import ROOT, Member, Place, Report, Timeout, free_port
 from checks.support.harness.certificates import Authority
 from checks.protocols.etcd.certificate_cases import Case
 
-FIXTURE = Path(__file__).parents[3] / "crates/quorate/tests/fixtures/certificate_forms.json"
+FIXTURE = ROOT / "crates/quorate/tests/fixtures/certificate_forms.json"
 
 
 def answers(connection: http.client.HTTPConnection) -> bool:
@@ -74,19 +74,14 @@ def main() -> None:
     by_server: dict[str, list[Case]] = {}
     for case in (Case(**fields) for fields in fixture["cases"]):
         by_server.setdefault(repr((case.trusted, case.crl, case.host)), []).append(case)
-    passed = failed = 0
+    report = Report()
     for kind, command in [("quorate", [sys.argv[1], "serve"]), ("etcd", [sys.argv[2]])]:
         for cases in by_server.values():
             with serve(command, cases[0], files) as port:
                 for case in cases:
                     expected = case.etcd_accepts if kind == "etcd" else case.refusal is None
-                    if is_accepted(port, case, files) == expected:
-                        passed += 1
-                    else:
-                        failed += 1
-                        print(f"FAILED: {kind} {'refuses' if expected else 'accepts'}: {case.name}", flush=True)
-    print(f"{passed} passed, {failed} failed")
-    sys.exit(failed > 0)
+                    report.equal(f"whether {kind} accepts {case.name}", is_accepted(port, case, files), expected)
+    sys.exit(report.finish())
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ two sound clusters (ids, terms, times), so that the answers can be compared word
 the other cluster's.
 """
 
-import base64
 import json
 import re
 import subprocess
@@ -13,7 +12,7 @@ import time
 import urllib.error
 import urllib.request
 
-from checks.support.harness import Place, free_ports
+from checks.support.harness import Place, b64, free_ports
 from checks.protocols.etcd.arguments import odd_arguments
 
 TIMEOUT = 20
@@ -123,10 +122,6 @@ class Session:
         if isinstance(parsed, dict):
             parsed.pop("header", None)
         return {"status": status, "json": parsed}
-
-
-def b64(text):
-    return base64.b64encode(text.encode()).decode()
 
 
 def kv(key, value, create, mod, version, **more):

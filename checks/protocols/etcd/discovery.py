@@ -15,7 +15,8 @@ import tempfile
 import threading
 import time
 
-from checks.support.harness import Member, Place, member_flags, missing_program, skip
+from checks.support.harness import Failed, Member, Place, Report, member_flags, missing_program, skip, wait_for
+from checks.support.harness.commands import output
 
 DOMAIN = "example.org"
 HOSTS = {f"n{k}.{DOMAIN}": f"127.0.1.{k}" for k in (1, 2, 3)}
@@ -62,15 +63,10 @@ def serve_names() -> None:
 
 def said(command: list[str]) -> str:
     """What a command prints, once it succeeds."""
-    for _ in range(120):
-        done = subprocess.run(command, capture_output=True, text=True, timeout=60)
-        if done.returncode == 0:
-            return done.stdout
-        time.sleep(0.5)
-    sys.exit(f"{' '.join(command)}: {done.stdout}{done.stderr}")
+    return wait_for("a command to succeed", lambda: [output(*command)], 300, interval=0.5, tolerate=(Failed,))[0]
 
 
-def check(kind: str, server: list[str], client: list[str], directory: pathlib.Path) -> int:
+def check(report: Report, kind: str, server: list[str], client: list[str], directory: pathlib.Path) -> None:
     """Founds a cluster whose members know each other's addresses only from DNS, and asks it in the same way."""
     members = []
     for k, (host, address) in enumerate(HOSTS.items(), 1):
@@ -97,11 +93,10 @@ def check(kind: str, server: list[str], client: list[str], directory: pathlib.Pa
     finally:
         for member in members:
             member.kill()
-    print(f"ok: three members of {kind} find each other, and clients find them")
-    return 1
+    report.ok(f"three members of {kind} find each other, and clients find them")
 
 
-def gateway(etcd: pathlib.Path, quorate: str, directory: pathlib.Path) -> int:
+def gateway(report: Report, etcd: pathlib.Path, quorate: str, directory: pathlib.Path) -> None:
     """`etcd gateway` passes clients on to the members that DNS names."""
     address = HOSTS[f"n2.{DOMAIN}"]
     member = Member.alone([quorate, "serve"], Place(f"http://{address}:2379", f"http://{address}:2380", f"{directory}/alone"))
@@ -114,8 +109,7 @@ def gateway(etcd: pathlib.Path, quorate: str, directory: pathlib.Path) -> int:
         member.kill()
         passing.kill()
         passing.wait()
-    print("ok: a gateway finds the members")
-    return 1
+    report.ok("a gateway finds the members")
 
 
 def main() -> None:
@@ -129,6 +123,7 @@ def main() -> None:
         os.execvp("unshare", [*command, sys.executable, *sys.orig_argv[1:]])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
     quorate = os.path.abspath(arguments[0])
+    report = Report(verbose=True)
     with tempfile.TemporaryDirectory() as name:
         directory = pathlib.Path(name)
         resolver = directory / "resolv.conf"
@@ -138,13 +133,13 @@ def main() -> None:
         links = [directory / link for link in ("etcd", "etcdctl")]
         for link in links:
             link.symlink_to(quorate)
-        passed = check("quorate", [quorate, "serve"], [str(links[1])], directory)
-        passed += gateway(links[0], quorate, directory)
+        check(report, "quorate", [quorate, "serve"], [str(links[1])], directory)
+        gateway(report, links[0], quorate, directory)
         if len(arguments) > 1:
-            passed += check("etcd", [os.path.abspath(arguments[1])], [str(links[1])], directory)
+            check(report, "etcd", [os.path.abspath(arguments[1])], [str(links[1])], directory)
         else:
             skip("the comparison with etcd needs the argument ETCD")
-    print(f"{passed} passed, 0 failed")
+    sys.exit(report.finish())
 
 
 if __name__ == "__main__":

@@ -11,11 +11,14 @@ import os
 import subprocess
 from collections.abc import Callable
 from contextlib import ExitStack
+from pathlib import Path
 from typing import Any
 
-from checks.support.harness import Cluster, free_port, missing_program, skip
-from checks.protocols.etcd.histories import ENVIRONMENT, PATIENCE, wait_until
+from checks.support.harness import Cluster, Failed, Report, free_port, missing_program, skip, wait_for
+from checks.support.harness.commands import execute, output
 from checks.protocols.etcd.run import program
+
+PATIENCE = 120
 
 
 class Client:
@@ -25,30 +28,22 @@ class Client:
         self.stack, self.cluster = stack, cluster
         self.command = [program("ETCDCTL", "etcdctl"), f"--endpoints={endpoint}", "--command-timeout=60s", "--dial-timeout=60s"]
 
-    def attempt(self, *words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-        command = [*self.command, *words]
-        return subprocess.run(command, input=stdin, capture_output=True, text=True, env=ENVIRONMENT, timeout=PATIENCE, check=False)
+    def attempt(self, *words: str) -> subprocess.CompletedProcess[str]:
+        return execute(*self.command, *words, seconds=PATIENCE)
 
     def __call__(self, *words: str, stdin: str = "") -> list[str]:
         """The words of the output."""
-        done = self.attempt(*words, stdin=stdin)
-        expect(done.returncode, 0, done.stderr)
-        return done.stdout.split()
+        return output(*self.command, *words, input=stdin, seconds=PATIENCE).split()
 
     def json(self, *words: str) -> Any:
         return json.loads(" ".join(self(*words, "-w", "json")))
 
     def watch(self, name: str, *words: str) -> Callable[[], list[str]]:
         """Starts a watch. The result reads the words of its output so far."""
-        path = f"{self.cluster.dir}/{name}.watch"
-        with open(path, "w") as output:
-            end_with(self.stack, subprocess.Popen([*self.command, "watch", *words], stdout=output, env=ENVIRONMENT))
-
-        def read() -> list[str]:
-            with open(path) as output:
-                return output.read().split()
-
-        return read
+        path = Path(self.cluster.dir, f"{name}.watch")
+        with open(path, "w") as file:
+            end_with(self.stack, subprocess.Popen([*self.command, "watch", *words], stdout=file, env=self.cluster.env))
+        return lambda: path.read_text().split()
 
 
 def end_with(stack: ExitStack, process: subprocess.Popen[bytes]) -> None:
@@ -67,9 +62,9 @@ def start_proxy(stack: ExitStack, cluster: Cluster, etcd: str, *flags: str) -> C
     return client
 
 
-def expect(found: object, expected: object, detail: str = "") -> None:
+def expect(found: object, expected: object) -> None:
     if found != expected:
-        raise AssertionError(f"expected {expected!r}, found {found!r} {detail}")
+        raise Failed(f"expected {expected!r}, found {found!r}")
 
 
 def keys(proxy: Client, member: Client, etcd: str) -> None:
@@ -92,13 +87,13 @@ def watches(proxy: Client, member: Client, etcd: str) -> None:
         return all(len(read()) >= len(expected) for read in watchers)
 
     for k in range(3):
-        wait_until(f"change {k}", have_all)
+        wait_for(f"change {k}", have_all, PATIENCE)
         proxy.cluster.restart(k)
         for endpoint in proxy.cluster.endpoints:
             proxy.cluster.wait_until_healthy(endpoint)
         member("put", "w", str(k + 1))
         expected += ["PUT", "w", str(k + 1)]
-    wait_until("the last change", have_all)
+    wait_for("the last change", have_all, PATIENCE)
     expect([read() for read in watchers], [expected] * 3)
 
 
@@ -125,7 +120,7 @@ def namespaces(proxy: Client, member: Client, etcd: str) -> None:
     tenant = start_proxy(proxy.stack, proxy.cluster, etcd, "--namespace=tenant/", "--resolver-prefix=proxies", "--resolver-ttl=60")
     tenant("put", "k", "1")
     expect(member("get", "tenant/k"), ["tenant/k", "1"])
-    wait_until("the registration", lambda: len(tenant.json("member", "list").get("members", [])) == 1)
+    wait_for("the registration", lambda: len(tenant.json("member", "list").get("members", [])) == 1, PATIENCE)
 
 
 def users(proxy: Client, member: Client, etcd: str) -> None:
@@ -137,7 +132,7 @@ def users(proxy: Client, member: Client, etcd: str) -> None:
     expect("permission denied" in proxy.attempt("--user=ann:secret", "put", "u", "2").stderr, True)
     expect("user name is empty" in proxy.attempt("get", "u").stderr, True)
     read = proxy.watch("user", "u", "--user=ann:secret", f"--rev={proxy.json('--user=ann:secret', 'get', 'u')['header']['revision']}")
-    wait_until("the watch of a user", lambda: read() == ["PUT", "u", "1"])
+    wait_for("the watch of a user", lambda: read() == ["PUT", "u", "1"], PATIENCE)
 
 
 def main() -> None:
@@ -146,7 +141,7 @@ def main() -> None:
     parser.add_argument("etcd", type=os.path.abspath, nargs="+")
     parser.add_argument("--reference", action="store_true")
     args = parser.parse_args()
-    passed = failed = 0
+    report = Report(verbose=True)
     for etcd in args.etcd:
         if reason := missing_program(etcd):
             skip(reason)
@@ -155,15 +150,9 @@ def main() -> None:
         with Cluster("proxy", server, flags=("--bcrypt-cost=4",)) as cluster, ExitStack() as stack:
             proxy, member = start_proxy(stack, cluster, etcd), Client(stack, cluster, cluster.endpoints[0])
             for check in [keys, leases, maintenance, namespaces, watches, users]:
-                try:
+                with report.attempt(f"{os.path.basename(etcd)}: {check.__name__}"):
                     check(proxy, member, etcd)
-                    print(f"{os.path.basename(etcd)}: {check.__name__}: ok", flush=True)
-                    passed += 1
-                except (AssertionError, RuntimeError) as error:
-                    print(f"{os.path.basename(etcd)}: {check.__name__}: {error}", flush=True)
-                    failed += 1
-    print(f"{passed} passed, {failed} failed")
-    raise SystemExit(1 if failed else 0)
+    raise SystemExit(report.finish())
 
 
 if __name__ == "__main__":

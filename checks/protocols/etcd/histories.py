@@ -14,30 +14,24 @@ import json
 import os
 import random
 import signal
-import subprocess
 import tempfile
 import time
-import urllib.error
 import urllib.request
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
-from checks.support.harness import Member, Place, environment
-from checks.protocols.etcd.snapshots import b64
+from checks.support.harness import Member, Place, b64, wait_for
+from checks.support.harness.commands import output
+from checks.support.harness.gateway import Rejected, send
 
 PATIENCE = 120
 PASSWORD = "secret"
 USERS = ["ann", "bob"]
 KEYS = [b64(f"{prefix}{n}".encode()) for prefix in "abc" for n in range(4)]
 EVERYTHING = {"key": b64(b"\0"), "range_end": b64(b"\0")}
-ENVIRONMENT = environment() | {"ETCDCTL_API": "3"}
 Json = dict[str, Any]
-
-
-class Rejected(Exception):
-    """The server has answered a request with an error."""
 
 
 @dataclass(frozen=True)
@@ -47,21 +41,6 @@ class Product:
     name: str
     serve: tuple[str, ...]
     tool: str
-
-
-def run(*command: str) -> str:
-    done = subprocess.run(command, capture_output=True, text=True, env=ENVIRONMENT, timeout=PATIENCE, check=False)
-    if done.returncode != 0:
-        raise RuntimeError(f"{' '.join(command)}: {done.stderr[-2000:]}")
-    return done.stdout
-
-
-def wait_until(what: str, is_done: Callable[[], bool]) -> None:
-    deadline = time.monotonic() + PATIENCE
-    while not is_done():
-        if time.monotonic() > deadline:
-            raise RuntimeError(f"timed out waiting for {what}")
-        time.sleep(0.02)
 
 
 class Server:
@@ -86,33 +65,24 @@ class Server:
         self.wait_until_serving()
         return self
 
-    def output(self) -> str:
-        output = self.member.log_text()
+    def log(self) -> str:
         if not self.member.running():
-            raise RuntimeError(f"{self.product.name} has ended: {output[-2000:]}")
-        return output
+            raise RuntimeError(f"{self.product.name} has ended: {self.member.log_tail()}")
+        return self.member.log_text()
 
     def wait_until_serving(self) -> None:
         def is_serving() -> bool:
-            self.output()
-            try:
-                self.tokens = {}
-                return bool(self.call("kv/range", {"key": KEYS[0]}))
-            except (OSError, Rejected):
-                return False
+            self.tokens = {}
+            return bool(self.call("kv/range", {"key": KEYS[0]}))
 
-        wait_until(f"{self.product.name} to serve", is_serving)
+        self.member.wait_until(f"{self.product.name} to serve", is_serving, PATIENCE, tolerate=(Rejected,))
 
     def kill(self) -> None:
         self.member.kill()
 
     def open(self, path: str, body: Json, user: str) -> Any:
         token = self.token(user) if user else ""
-        request = urllib.request.Request(f"{self.url}/v3/{path}", json.dumps(body).encode(), {"Authorization": token} if token else {})
-        try:
-            return urllib.request.urlopen(request, timeout=PATIENCE)
-        except urllib.error.HTTPError as error:
-            raise Rejected(f"{path}: {error.read().decode()}") from error
+        return send(self.url, path, body, PATIENCE, token)
 
     def call(self, path: str, body: Json, user: str = "root") -> Json:
         """An empty `user` does not log in."""
@@ -272,12 +242,12 @@ class History:
 
     def save(self, server: Server) -> str:
         file = f"{server.dir}/snapshot.db"
-        run(self.quorate, "snapshot", "save", file, f"--endpoints={server.url}", *server.login())
+        output(self.quorate, "snapshot", "save", file, f"--endpoints={server.url}", *server.login())
         return file
 
     def restored(self, file: str, product: Product, *flags: str) -> Server:
         server = Server(self.stack, product)
-        run(product.tool, "snapshot", "restore", file, *server.founder, *flags)
+        output(product.tool, "snapshot", "restore", file, *server.founder, *flags)
         return server.start()
 
     def move_to(self, product: Product, *flags: str) -> None:
@@ -303,7 +273,7 @@ class History:
             return
         file, bumped = self.save(self.server), Server(self.stack, self.products["new"])
         self.server.kill()
-        run(bumped.product.tool, "snapshot", "restore", file, *bumped.founder, *self.bump_flags())
+        output(bumped.product.tool, "snapshot", "restore", file, *bumped.founder, *self.bump_flags())
         self.server = self.restored(f"{bumped.data}/member/snap/db", product, "--skip-hash-check")
 
     def stay_on_quorate(self) -> None:
@@ -358,23 +328,23 @@ class History:
 
         copy = Server(self.stack, quorate)
         copy.spawn(self.quorate, "migrate", f"--from={source.url}", *source.login(), "--", *copy.flags)
-        wait_until("the copy", lambda: "USR1" in copy.output())
+        wait_for("the copy", lambda: "USR1" in copy.log(), PATIENCE)
         copied = self.clients.put() | {"lease": 0}
         source.call("kv/put", copied)
         revision = source.call("kv/txn", put_and_delete())["header"]["revision"]
         source.call("kv/put", copied)
         # A compaction must not overtake the copy's watch.
-        wait_until("the watch", lambda: is_synced(source))
+        wait_for("the watch", lambda: is_synced(source), PATIENCE)
         source.call("kv/compaction", {"revision": revision, "physical": True})
         expected = source.state()
         copy.member.signal(signal.SIGUSR1)
-        wait_until("the switch", lambda: "Switched over" in copy.output())
+        wait_for("the switch", lambda: "Switched over" in copy.log(), PATIENCE)
         copy.wait_until_serving()
         yield "migrate", expected, copy.state()
-        if "differs" in copy.output():
-            raise RuntimeError(copy.output())
+        if "differs" in copy.log():
+            raise RuntimeError(copy.log())
         copy.kill()
-        run(self.quorate, "alarm", "disarm", f"--endpoints={source.url}", *source.login())
+        output(self.quorate, "alarm", "disarm", f"--endpoints={source.url}", *source.login())
 
         # With this interval the last requests are only in the log.
         if not source.token("root"):
@@ -385,7 +355,7 @@ class History:
         expected = source.state()
         source.kill()
         copy = Server(self.stack, quorate)
-        run(self.quorate, "import", f"--from-etcd={source.data}", *copy.founder)
+        output(self.quorate, "import", f"--from-etcd={source.data}", *copy.founder)
         yield "import after a crash", expected, copy.start().state()
 
 

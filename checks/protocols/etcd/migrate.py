@@ -26,10 +26,12 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from checks.support.harness import Cluster, Member, Place, free_port, member_flags
+from checks.support.harness import Cluster, Member, Place, b64, free_port, member_flags, wait_for
+from checks.support.harness.commands import output
+from checks.support.harness.gateway import post
 from checks.protocols.etcd.histories import put_and_delete
 from checks.protocols.etcd.run import program
-from checks.protocols.etcd.snapshots import b64, compare, fill, keys_at, post
+from checks.protocols.etcd.snapshots import compare, fill, keys_at
 
 PATIENCE = 120
 Event = dict[str, Any]
@@ -145,8 +147,8 @@ class Etcdctl:
     def __init__(self, endpoints: list[str], start: int, path: str) -> None:
         self.path = path
         command = [program("ETCDCTL", "etcdctl"), "--endpoints", ",".join(endpoints), "watch", "--prefix", "", f"--rev={start}", "-w", "json"]
-        with open(path, "w") as output:
-            self.process = subprocess.Popen(command, stdout=output, stderr=output, env={**os.environ, "ETCDCTL_API": "3"})
+        with open(path, "w") as file:
+            self.process = subprocess.Popen(command, stdout=file, stderr=file, env={**os.environ, "ETCDCTL_API": "3"})
 
     def check(self, expected: int, last: int) -> list[str]:
         """It must see so many changes, up to a revision."""
@@ -199,6 +201,19 @@ class New:
     def wait_for(self, text: str) -> None:
         for member in self.members:
             member.wait_until(f"the message {text!r}", lambda: text in member.log_text(), self.patience)
+
+    def switch_over(self) -> None:
+        self.members[0].signal(signal.SIGUSR1)
+        self.wait_for("Switched over")
+
+    def __enter__(self) -> None:
+        """The members are ended with the block. If it fails, their logs are printed."""
+
+    def __exit__(self, failure: object, *_: object) -> None:
+        self.end()
+        if failure:
+            for log in self.logs:
+                print(open(log).read()[-3000:])
 
     def end(self) -> None:
         for member, terminal in zip(self.members, self.terminals):
@@ -320,11 +335,8 @@ def change_many(endpoint: str) -> None:
             keys = [b64(f"many/{name}/{part}/{n}".encode()) for n in range(100)]
             post(endpoint, "kv/txn", {"success": [{"request_put": {"key": key, **more}} for key in keys]})
     post(endpoint, "kv/deleterange", {"key": b64(b"many/deleted/"), "range_end": b64(b"many/deleted0")})
-    deadline = time.monotonic() + PATIENCE
-    while int(post(endpoint, "kv/range", {"key": b64(b"many/"), "range_end": b64(b"many0")}).get("count", 0)) > 0:
-        if time.monotonic() > deadline:
-            raise RuntimeError("a lease does not end")
-        time.sleep(0.05)
+    many = {"key": b64(b"many/"), "range_end": b64(b"many0")}
+    wait_for("the end of a lease", lambda: int(post(endpoint, "kv/range", many).get("count", 0)) == 0, PATIENCE)
 
 
 def takes_writes(endpoint: str) -> bool:
@@ -347,8 +359,7 @@ def move(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     new.wait_for("Ready")
     change_many(old.endpoints[0])
     time.sleep(args.seconds)
-    new.members[0].signal(signal.SIGUSR1)
-    new.wait_for("Switched over")
+    new.switch_over()
     time.sleep(args.seconds)
     load.stop()
     last = int(post(old.endpoints[1], "kv/range", {"key": b64(b"a")})["header"]["revision"])
@@ -386,8 +397,7 @@ def late_founder(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     post(old.endpoints[0], "kv/compaction", {"revision": compacted, "physical": True})
     new.start()
     new.wait_for("To switch over")
-    new.members[0].signal(signal.SIGUSR1)
-    new.wait_for("Switched over")
+    new.switch_over()
     for endpoint in new.endpoints:
         old.wait_until_healthy(endpoint)
     early, late = ({"hash": post(endpoint, "maintenance/hashkv", {})["hash"]} for endpoint in new.endpoints)
@@ -399,8 +409,7 @@ def late_compaction(args: argparse.Namespace, old: Cluster, new: New) -> list[st
     gate = CompactingGate(old.endpoints[0])
     new.start(gate.endpoint)
     new.wait_for("To switch over")
-    new.members[0].signal(signal.SIGUSR1)
-    new.wait_for("Switched over")
+    new.switch_over()
     if "after a new compaction is copied.\nThe source cluster accepts writes again" not in Path(new.logs[0]).read_text():
         return [f"a late compaction: writes were not resumed (compacted: {gate.held.is_set()})"]
     old.wait_until_healthy(new.endpoints[0])
@@ -461,11 +470,10 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
 def secured(args: argparse.Namespace) -> list[str]:
     """Moves a cluster that has certificates and users."""
     with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd], tls=True) as old:
-        files = [word for name, file in [("cacert", "ca.crt"), ("cert", "node.crt"), ("key", "node.key")] for word in (f"--{name}", f"{old.dir}/{file}")]
+        files = old.curl_options()
 
         def ask(endpoint: str, *words: str) -> str:
-            command = [args.quorate, *words, "--endpoints", endpoint, *files]
-            return subprocess.run(command, check=True, capture_output=True, text=True, env=old.env).stdout
+            return output(args.quorate, *words, "--endpoints", endpoint, *files)
 
         for n in range(20):
             ask(old.endpoints[0], "put", f"k{n}", str(n))
@@ -473,22 +481,16 @@ def secured(args: argparse.Namespace) -> list[str]:
             ask(old.endpoints[0], *words.split())
         new = New(args.quorate, old, 1, scratch)
         new.options = [*files, "--user", "root:secret"]
-        try:
+        with new:
             new.start()
             new.wait_for("Ready")
             ask(old.endpoints[1], "put", "late", "1", "--user", "root:secret")
-            new.members[0].signal(signal.SIGUSR1)
-            new.wait_for("Switched over")
+            new.switch_over()
             everything = ["get", "--prefix", "", "-o", "json", "--user", "root:secret"]
             keys = [json.loads(ask(endpoint, *everything))["kvs"] for endpoint in (old.endpoints[0], new.endpoints[0])]
             failures = compare("with certificates and users", {"keys": keys[0]}, {"keys": keys[1]})
             if len(keys[1]) != 21 or "1" not in ask(new.endpoints[0], "get", "k1", "--user", "ann:word"):
                 failures.append("with certificates and users: something is missing")
-        except BaseException:
-            print(open(new.logs[0]).read()[-3000:])
-            raise
-        finally:
-            new.end()
     return failures
 
 
@@ -510,14 +512,8 @@ def main() -> None:
             fill(old.endpoints[0], random.Random(args.seed), args.keys)
             new = New(args.quorate, old, count, scratch)
             new.patience += args.keys // 1000
-            try:
+            with new:
                 failures += check(args, old, new)
-            except BaseException:
-                for log in new.logs:
-                    print(open(log).read()[-3000:])
-                raise
-            finally:
-                new.end()
     failures += secured(args)
     print("\n".join(failures))
     print(f"{time.monotonic() - began:.0f} s")

@@ -10,7 +10,7 @@ import shutil
 import subprocess
 import sys
 
-from checks.support.harness import Cluster, skip
+from checks.support.harness import Cluster, Report, skip
 from checks.protocols.etcd import checks
 
 
@@ -45,7 +45,7 @@ def main():
     quorate = [os.path.abspath(sys.argv[1]), "serve"]
     etcd = [program("ETCD", "etcd")]
     etcdctl = program("ETCDCTL", "etcdctl")
-    passed, failures = 0, []
+    report = Report()
 
     sessions = []
     for kind, command, offset, tls in [
@@ -59,31 +59,27 @@ def main():
         good = len(session.answers) - len(session.failures)
         where = f"{kind}{' over TLS' if tls else ''}, first at endpoint {offset + 1}"
         print(f"etcdctl and HTTP against {where}: {good} passed, {len(session.failures)} failed")
-        passed += max(good, 0)
-        failures += [f"{kind}: {text}" for text in session.failures]
+        report.passed += max(good, 0)
+        for text in session.failures:
+            report.fail(f"{kind}: {text}")
         sessions.append(session)
 
     reference = dict_of(sessions[0])
     for session in sessions[1:]:
         for step, answer in dict_of(session).items():
-            if isinstance(answer, str) and reference.get(step) != answer and not differs_by_nature(step):
-                failures.append(f"{step[1]}: etcd says {reference.get(step)!r}, quorate {answer!r}")
-            else:
-                passed += 1
+            differs = isinstance(answer, str) and reference.get(step) != answer and not differs_by_nature(step)
+            report.check(step[1], not differs, f"etcd says {reference.get(step)!r}, quorate {answer!r}")
 
     if len(sys.argv) == 3:
         for kind, command in [("etcd", etcd), ("quorate", quorate)]:
             print(f"etcd-client (Rust) against {kind}:")
             good, bad = run_client(os.path.abspath(sys.argv[2]), kind, command)
-            passed += good
-            failures += [f"{kind}: etcd-client: {bad} checks"] if bad else []
+            report.passed += good
+            report.failed += bad
     else:
         skip("the Rust client needs the argument ETCD-CLIENT-PROGRAM")
 
-    for text in failures:
-        print(f"FAILED {text}")
-    print(f"{passed} passed, {len(failures)} failed")
-    sys.exit(1 if failures or not passed else 0)
+    sys.exit(report.finish())
 
 
 def dict_of(session):

@@ -14,10 +14,9 @@ import random
 import subprocess
 import tempfile
 import time
-import urllib.error
-import urllib.request
 
-from checks.support.harness import Cluster, Member
+from checks.support.harness import Cluster, Member, b64, wait_for
+from checks.support.harness.gateway import Rejected, post
 from checks.protocols.etcd.run import program
 
 LONGEST = 1_400_000
@@ -33,31 +32,6 @@ class Restored(Cluster):
 
     def prepare(self, member: Member) -> None:
         subprocess.run([*self.restore, *member.identity()], check=True, capture_output=True, env=self.env)
-
-
-def post(endpoint: str, path: str, body: dict[str, object]) -> dict:
-    request = urllib.request.Request(f"{endpoint}/v3/{path}", data=json.dumps(body).encode())
-    try:
-        with urllib.request.urlopen(request, timeout=600) as answer:
-            return json.load(answer)
-    except urllib.error.HTTPError as error:
-        raise RuntimeError(f"{path}: {error.read().decode()}") from error
-
-
-def post_when_led(endpoint: str, path: str, body: dict[str, object]) -> dict:
-    """Repeats a request to a cluster that may have lost its leader just now."""
-    deadline = time.monotonic() + 120
-    while True:
-        try:
-            return post(endpoint, path, body)
-        except RuntimeError:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.2)
-
-
-def b64(data: bytes) -> str:
-    return base64.b64encode(data).decode()
 
 
 def operation(draw: random.Random, keys: list[str], leases: list[int]) -> dict[str, object]:
@@ -156,7 +130,7 @@ def main() -> None:
             cluster.members[0].kill()
             endpoint = cluster.endpoints[1]
             # What was written last is in the log only.
-            post_when_led(endpoint, "kv/put", {"key": b64(b"last"), "value": b64(b"1")})
+            wait_for("a leader", lambda: post(endpoint, "kv/put", {"key": b64(b"last"), "value": b64(b"1")}), 120, tolerate=(Rejected,))
             at_the_end = everything(endpoint)
             for server in cluster.members:
                 server.kill()

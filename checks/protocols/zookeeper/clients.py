@@ -18,9 +18,10 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from pathlib import Path
 
+from checks.support.harness import Report
 from checks.support.harness.certificates import Authority
 from checks.support.harness.servers import Servers
-from checks.protocols.zookeeper.harness import PROGRAMS, Report, installed, java, java_program, parser, run_program, run_tool, running, server_actions
+from checks.protocols.zookeeper.harness import PROGRAMS, installed, java, java_program, parser, run_program, run_tool, running, server_actions
 from checks.protocols.zookeeper.secure import Credentials, SecureQuorate, SecureZooKeeper
 from checks.protocols.zookeeper.servers import CACHE, ZOOKEEPER, Quorate, ZooKeeper, classpath
 from checks.protocols.zookeeper.shells import C_STEPS, run_shell, zkcli_steps

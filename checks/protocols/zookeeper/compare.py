@@ -13,6 +13,7 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
+from checks.support.harness import Report
 from checks.support.harness.servers import Servers
 from checks.protocols.zookeeper import compare_values as values
 from checks.protocols.zookeeper.compare_cases import CASES
@@ -78,22 +79,21 @@ def clean_up(side: Side, root: str) -> None:
             side.sessions[name].connection.close()
 
 
-def run_case(name: str, case: Case, pair: Pair) -> bool:
-    root, passed = f"/{name}", True
+def run_case(report: Report, name: str, case: Case, pair: Pair) -> None:
+    root = f"/{name}"
     try:
         pair.connect("a")
         pair.call("a", values.create(root))
         case(pair, root)
+        report.ok(name)
     except Difference as difference:
-        print(f"FAILED {name}", *str(difference).splitlines(), sep="\n  ", flush=True)
-        passed = False
+        report.fail("\n  ".join([name, *str(difference).splitlines()]))
     for side in pair.sides:
         try:
             clean_up(side, root)
         except Exception as error:
             logs = "\n".join(map(side.servers.log_tail, range(side.servers.size)))
             raise RuntimeError(f"{side.servers.name} is unusable after {name}:\n{logs}") from error
-    return passed
 
 
 def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> int:
@@ -111,20 +111,16 @@ def run(reference: Servers, subject: Servers, options: argparse.Namespace) -> in
         if options.only in (None, "known_differences"):
             yield "known_differences", known_differences
 
-    passed = failed = 0
+    report = Report()
     for name, case in cases():
-        if run_case(name, case, Pair(reference, subject, counts)):
-            passed += 1
-        else:
-            failed += 1
-        if failed == MAX_FAILURES:
+        run_case(report, name, case, Pair(reference, subject, counts))
+        if report.failed == MAX_FAILURES:
             break
     if options.verbose:
         for name, group in itertools.groupby(sorted(counts.items()), lambda item: item[0][0]):
             print(f"{name:>24}", *(f"{code}: {count}" for (_, code), count in group), sep="  ")
     print(f"{operations()} equal replies, {counts.total() - operations()} equal notifications")
-    print(f"{passed} passed, {failed} failed")
-    return int(failed > 0 or passed == 0)
+    return report.finish()
 
 
 def main(argv: list[str]) -> int:

@@ -1,4 +1,4 @@
-"""What the checks of third-party software share: options, the report, and the line protocol of the programs in `programs/`.
+"""What the checks of third-party software share: options, and the line protocol of the programs in `programs/`.
 
 A program prints `ok NAME` or `FAIL NAME: REASON` for each check, `note TEXT` for an observation, and `done` at its end. It has no
 access to the servers' processes: it prints `request ACTION ARGUMENTS...` and waits for an empty line, which means that it was done.
@@ -18,6 +18,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
+from checks.support.harness import Report
 from checks.support.harness.servers import HOST, Servers
 from checks.protocols.zookeeper.servers import CACHE, QUICK_JVM
 
@@ -28,51 +29,16 @@ PROGRAM_TIMEOUT = 1800
 Actions = Mapping[str, Callable[..., object]]
 
 
-def parser(subcommand: str, description: str | None) -> argparse.ArgumentParser:
-    """The common options. `quorate` is None if the check is to run against ZooKeeper."""
+def parser(subcommand: str, description: str | None, protocol: str = "zookeeper") -> argparse.ArgumentParser:
+    """The common options. `quorate` is None if the check is to run against the protocol's original server."""
     options = argparse.ArgumentParser(
-        prog=f"python3 -m checks.protocols.zookeeper {subcommand}", description=description, formatter_class=argparse.RawDescriptionHelpFormatter
+        prog=f"python3 -m checks.protocols.{protocol} {subcommand}", description=description, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     server = options.add_mutually_exclusive_group(required=True)
     server.add_argument("quorate", nargs="?", type=Path, help="the Quorate binary")
-    server.add_argument("--zookeeper", action="store_true", help="run against Apache ZooKeeper instead, to validate the check itself")
+    server.add_argument(f"--{protocol}", action="store_true", help="run against the original server instead, to validate the check itself")
     options.add_argument("--verbose", action="store_true", help="also print the checks that pass")
     return options
-
-
-class Report:
-    """Counts and prints results."""
-
-    def __init__(self, verbose: bool) -> None:
-        self.verbose, self.passed, self.failed = verbose, 0, 0
-
-    def ok(self, name: str) -> None:
-        self.passed += 1
-        if self.verbose:
-            print(f"  ok {name}", flush=True)
-
-    def fail(self, reason: str) -> None:
-        self.failed += 1
-        print(f"  FAIL {reason}", flush=True)
-
-    @contextmanager
-    def part(self, name: str) -> Iterator[Path]:
-        """Provides a directory for the part's files and logs, which is kept if a check fails."""
-        passed, failed, start = self.passed, self.failed, time.monotonic()
-        directory = Path(tempfile.mkdtemp(prefix=f"check-{name}-"))
-        try:
-            yield directory
-        except (OSError, RuntimeError, subprocess.SubprocessError) as error:
-            self.fail(f"{name}: {error}")
-        print(f"{name}: {self.passed - passed} passed, {self.failed - failed} failed in {time.monotonic() - start:.0f} s", flush=True)
-        if self.failed == failed:
-            shutil.rmtree(directory)
-        else:
-            print(f"  logs are in {directory}", flush=True)
-
-    def finish(self) -> int:
-        print(f"{self.passed} passed, {self.failed} failed")
-        return 1 if self.failed or not self.passed else 0
 
 
 @contextmanager

@@ -11,9 +11,10 @@ import subprocess
 from contextlib import ExitStack
 from pathlib import Path
 
-from checks.support.harness import free_ports
+from checks.support.harness import Report, free_ports
 from checks.support.harness.servers import HOST, Servers
-from checks.protocols.zookeeper.harness import Report, java, java_program, parser, replace_leader, run_program, run_tool, running
+from checks.protocols.zookeeper.harness import java, java_program, parser, replace_leader, run_program, running
+from checks.protocols.zookeeper.migration import Imported
 from checks.protocols.zookeeper.servers import Quorate, ZooKeeper, classpath
 
 KAFKA = ("org.apache.kafka:kafka_2.13:3.9.1", "org.slf4j:slf4j-simple:1.7.36")
@@ -61,23 +62,6 @@ class Brokers:
         self.processes[i].wait()
 
 
-class Imported(Quorate):
-    """A cluster that takes over the data and the addresses of a stopped ZooKeeper ensemble."""
-
-    def __init__(self, binary: Path, source: Servers) -> None:
-        super().__init__(binary, source.size)
-        self.source = source
-
-    def command(self, i: int) -> list[str]:
-        self.addresses = self.source.addresses
-        command = super().command(i)
-        if not self.data_directories[i].exists():
-            identity = [flag for flag in command if flag.startswith(("--name=", "--data-dir=", "--initial-"))]
-            sources = [f"--from-zookeeper={path}" for path in self.source.data_directories]
-            run_tool([self.binary, "import", *sources, *identity], env=self.env)
-        return command
-
-
 def run(report: Report, directory: Path, quorate: Path | None, scenario: str, kills: int) -> None:
     command = java_program(directory, "KafkaScenario", classpath(*KAFKA), *LOGGING)
     with ExitStack() as stack:
@@ -90,7 +74,9 @@ def run(report: Report, directory: Path, quorate: Path | None, scenario: str, ki
             for i in range(3):
                 servers.kill(i)
             if quorate:
-                servers = stack.enter_context(running(Imported(quorate, servers), directory))
+                imported = Imported(quorate, servers.size, servers.data_directories)
+                imported.addresses = servers.addresses
+                servers = stack.enter_context(running(imported, directory))
             else:
                 for i in range(3):
                     servers.start(i, wait=i == 2)

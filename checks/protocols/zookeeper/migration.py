@@ -14,7 +14,9 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from checks.protocols.zookeeper.harness import Report, running
+from checks.support.harness import Report
+from checks.support.harness.commands import execute
+from checks.protocols.zookeeper.harness import running
 from checks.protocols.zookeeper.migration_support import LATEST, OPEN, SESSION_TIMEOUT_MS, SUPER_DIGEST, Node, Release, Session, as_imported, dump
 from checks.protocols.zookeeper.servers import Quorate, four_letter_word
 from checks.protocols.zookeeper.wire import Op, ProtocolError, Request
@@ -27,23 +29,23 @@ SNAP_COUNT = 1000
 # Rounds are added until one has used a fuzzy snapshot.
 MAX_EXTRA_ROUNDS = 20
 NO_NODE = -101
+FLAGS = [f"--zookeeper-super-digest={SUPER_DIGEST}", f"--zookeeper-max-session-timeout={SESSION_TIMEOUT_MS}ms"]
 # The fillers keep all of these in use. ZooKeeper can fail to restart if an ACL is first used while it writes a snapshot.
 ACLS = [OPEN, *([*OPEN, (1, "ip", f"127.0.0.{host}")] for host in range(1, 8))]
 
 
 class Imported(Quorate):
-    """Members that each import `source` before their first start. `output` is what the last import printed."""
+    """Members that each import `sources` before their first start. `output` is what the last import printed."""
 
-    def __init__(self, binary: Path, members: int, source: Path) -> None:
-        flags = [f"--zookeeper-super-digest={SUPER_DIGEST}", f"--zookeeper-max-session-timeout={SESSION_TIMEOUT_MS}ms"]
+    def __init__(self, binary: Path, members: int, sources: Sequence[Path], flags: Sequence[str] = ()) -> None:
         super().__init__(binary, members, flags)
-        self.source, self.output = source, ""
+        self.sources, self.output = sources, ""
 
     def command(self, i: int) -> list[str]:
         command = super().command(i)
         if not self.data_directories[i].exists():
             member = [flag for flag in command if flag.startswith(("--name=", "--data-dir=", "--initial-"))]
-            run = subprocess.run([command[0], "import", f"--from-zookeeper={self.source}", *member], capture_output=True, text=True)
+            run = execute(self.binary, "import", *(f"--from-zookeeper={source}" for source in self.sources), *member)
             self.output = run.stdout + run.stderr
             if run.returncode != 0:
                 raise RuntimeError(f"the import failed:\n{self.output}")
@@ -113,14 +115,7 @@ def used_fuzzy_snapshot(servers: Imported) -> bool:
     """The last trailer of a snapshot has the zxid at its end, and the name has the zxid at its beginning."""
     if not (found := re.search(r"Read (snapshot\.(\w+))", servers.output)):
         return False
-    return int.from_bytes((servers.source / "version-2" / found[1]).read_bytes()[-21:-13]) > int(found[2], 16)
-
-
-def check(report: Report, name: str, found: object, expected: object) -> None:
-    if found == expected:
-        report.ok(name)
-    else:
-        report.fail(f"{name}: {found}, but expected {expected}")
+    return int.from_bytes((servers.sources[0] / "version-2" / found[1]).read_bytes()[-21:-13]) > int(found[2], 16)
 
 
 def differences(tree: Mapping[str, Node], expected: Mapping[str, Node]) -> list[object]:
@@ -131,9 +126,9 @@ def differences(tree: Mapping[str, Node], expected: Mapping[str, Node]) -> list[
 def continue_session(report: Report, quorate: Imported, old: Session, sequential: str) -> None:
     session = Session(quorate.addresses[-1], old)
     words = [four_letter_word(quorate.addresses[-1], word) for word in ("cons", "dump")]
-    check(report, "no word reveals an imported session's ID", [f"{old.id:x}" in text for text in words], [False, False])
-    check(report, "the session owns its ephemeral node", session.call(Op.EXISTS, "/lock", False)[0].owner, old.id)
-    check(report, "the sequence continues", session.call(Op.CREATE, "/d0/next-", b"", OPEN, 2)[0], sequential)
+    report.equal("no word reveals an imported session's ID", [f"{old.id:x}" in text for text in words], [False, False])
+    report.equal("the session owns its ephemeral node", session.call(Op.EXISTS, "/lock", False)[0].owner, old.id)
+    report.equal("the sequence continues", session.call(Op.CREATE, "/d0/next-", b"", OPEN, 2)[0], sequential)
     session.call(Op.MULTI, (Op.DELETE, "/container/child", -1), (Op.DELETE, "/ttl/child", -1))
     session.close()
     session = Session(quorate.addresses[0])
@@ -169,9 +164,9 @@ def export(report: Report, directory: Path, binary: Path, quorate: Imported) -> 
     zookeeper = Exported(binary, snapshot)
     with running(zookeeper, directory):
         tree = as_imported(dump(zookeeper.addresses[0]))
-        check(report, f"ZooKeeper serves the {len(expected)} exported nodes", differences(tree, expected), [])
+        report.equal(f"ZooKeeper serves the {len(expected)} exported nodes", differences(tree, expected), [])
         request = (Op.CREATE, "/d0/next-", b"", OPEN, 2)
-        check(report, "the sequence continues there", Session(zookeeper.addresses[1]).call(*request), session.call(*request))
+        report.equal("the sequence continues there", Session(zookeeper.addresses[1]).call(*request), session.call(*request))
 
 
 def migrate(report: Report, directory: Path, binary: Path, rounds: int, generator: random.Random) -> None:
@@ -184,20 +179,20 @@ def migrate(report: Report, directory: Path, binary: Path, rounds: int, generato
             source = shutil.copytree(zookeeper.data_directories[0], directory / f"source-{number}")
             zookeeper.start(0)
             expected = as_imported(dump(zookeeper.addresses[0]))
-            quorate = Imported(binary, 3 if number >= rounds else 1, source)
+            quorate = Imported(binary, 3 if number >= rounds else 1, [source], FLAGS)
             with running(quorate, directory):
                 fuzzy += used_fuzzy_snapshot(quorate)
                 print(f"  round {number}: {quorate.output.splitlines()[0]}", flush=True)
-                check(report, f"round {number}: the tree has the logged digest", "matches the digest" in quorate.output, True)
+                report.equal(f"round {number}: the tree has the logged digest", "matches the digest" in quorate.output, True)
                 for i, address in enumerate(quorate.addresses):
-                    check(report, f"round {number}: {len(expected)} nodes on member {i}", differences(dump(address), expected), [])
+                    report.equal(f"round {number}: {len(expected)} nodes on member {i}", differences(dump(address), expected), [])
                 if number >= rounds and fuzzy:
                     sequential = Session(zookeeper.addresses[0]).call(Op.CREATE, "/d0/next-", b"", OPEN, 2)[0]
                     continue_session(report, quorate, session, sequential)
-                    check(report, "long timeouts are reported", "--zookeeper-max-session-timeout" in quorate.output, True)
+                    report.equal("long timeouts are reported", "--zookeeper-max-session-timeout" in quorate.output, True)
                     export(report, directory, binary, quorate)
                     break
-        check(report, f"{fuzzy} of the imported snapshots were fuzzy", fuzzy > 0, True)
+        report.equal(f"{fuzzy} of the imported snapshots were fuzzy", fuzzy > 0, True)
 
 
 def main(arguments: Sequence[str]) -> int:

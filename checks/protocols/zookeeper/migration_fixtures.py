@@ -8,10 +8,11 @@ import shutil
 import sys
 from pathlib import Path
 
+from checks.support.harness import ROOT
 from checks.protocols.zookeeper.migration_support import LATEST, OPEN, QUOTA, Node, Release, Session, as_imported, dump
 from checks.protocols.zookeeper.wire import Op
 
-FIXTURES = Path(__file__).resolve().parents[3] / "crates/backup/tests/fixtures/zookeeper"
+FIXTURES = ROOT / "crates/backup/tests/fixtures/zookeeper"
 COMPRESSION = "zookeeper.snapshot.compression.method"
 # The release and its system properties, by name.
 VARIANTS: dict[str, tuple[str, dict[str, str]]] = {

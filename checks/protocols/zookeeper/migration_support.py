@@ -1,11 +1,10 @@
 """What the migration check and its fixture generator share: old releases of ZooKeeper, a synchronous client, and a dump of the tree."""
 
-import base64
-import hashlib
 import time
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from checks.protocols.zookeeper.compare_values import digest
 from checks.protocols.zookeeper.servers import QUICK_JVM, ZOOKEEPER, ZooKeeper, classpath
 from checks.protocols.zookeeper.wire import TIMEOUT, Connection, Op, Reply, Request, Stat
 
@@ -14,7 +13,7 @@ OPEN = [(31, "world", "anyone")]
 # Long enough that no session expires during a check.
 SESSION_TIMEOUT_MS = 600_000
 SUPER_LOGIN = b"super:secret"
-SUPER_DIGEST = "super:" + base64.b64encode(hashlib.sha1(SUPER_LOGIN).digest()).decode()
+SUPER_DIGEST = digest(SUPER_LOGIN.decode())
 QUOTA, CONFIG = "/zookeeper/quota", "/zookeeper/config"
 
 

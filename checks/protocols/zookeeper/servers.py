@@ -13,9 +13,10 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import TypeVar
 
+from checks.support.harness import ROOT
 from checks.support.harness.servers import HOST, Servers
 
-CACHE = Path(__file__).resolve().parents[3] / "target" / "zookeeper"
+CACHE = ROOT / "target" / "zookeeper"
 # The server needs the last four at run time, but its POM does not pull them in.
 ZOOKEEPER = (
     "org.apache.zookeeper:zookeeper:3.9.6",

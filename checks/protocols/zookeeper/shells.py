@@ -4,8 +4,9 @@ import re
 import subprocess
 from collections.abc import Sequence
 
+from checks.support.harness import Report
 from checks.support.harness.servers import TIMEOUT
-from checks.protocols.zookeeper.harness import Report, child
+from checks.protocols.zookeeper.harness import child
 
 # A command, and a regular expression that must match all of its output.
 Step = tuple[str, str]
@@ -102,7 +103,4 @@ def run_shell(report: Report, command: Sequence[str], steps: Sequence[Step], noi
         send("")
         for line, expected in steps:
             output = send(line)
-            if re.fullmatch(expected, output):
-                report.ok(line)
-            else:
-                report.fail(f"{line}: printed {output!r}, expected {expected!r}")
+            report.check(line, bool(re.fullmatch(expected, output)), f"printed {output!r}, expected {expected!r}")

@@ -4,7 +4,8 @@ Documents are indexed and queried while the leader is killed repeatedly, and no 
 other must take over its shards. Solr's ZooKeeper status page, which uses ruok, mntr and conf, must report a healthy ensemble.
 """
 
-from checks.protocols.zookeeper.harness import PROGRAMS, Report, java_program, parser, run_program, running, server_actions
+from checks.support.harness import Report
+from checks.protocols.zookeeper.harness import PROGRAMS, java_program, parser, run_program, running, server_actions
 from checks.protocols.zookeeper.servers import Quorate, ZooKeeper, classpath
 
 SOLR = "org.apache.solr:solr-test-framework:9.10.1"

@@ -5,8 +5,8 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from checks.protocols.zookeeper.harness import Report, running
-from checks.protocols.zookeeper.migration import check
+from checks.support.harness import Report
+from checks.protocols.zookeeper.harness import running
 from checks.protocols.zookeeper.migration_support import OPEN, SUPER_DIGEST, Session, dump
 from checks.protocols.zookeeper.servers import Quorate
 from checks.protocols.zookeeper.wire import Op
@@ -35,7 +35,7 @@ def undo(report: Report, directory: Path, binary: Path) -> None:
         until("put /app", *history)
         paths = [session.call(Op.CREATE, "/app/n", bytes(size), OPEN, SEQUENTIAL)[0] for size in (0, 10, 1_000_000, 600_000)]
         expected, revert = contents(), ("revert", "--keyspace=zookeeper", "--prefix=/app", f"--to={session.zxid}")
-        check(report, "du finds the tree by its own names", paths[2] in run("du", "/app").split(), True)
+        report.equal("du finds the tree by its own names", paths[2] in run("du", "/app").split(), True)
         for _ in range(10):
             paths += session.call(Op.CREATE, "/app/n", b"", OPEN, SEQUENTIAL)
             session.call(Op.SET_DATA, "/app", b"later", -1)
@@ -43,12 +43,12 @@ def undo(report: Report, directory: Path, binary: Path) -> None:
             session.call(Op.DELETE, path, -1)
         session.call(Op.CREATE, "/app2", b"", OPEN, 0)
         until("No changes found", *history[:-1])
-        check(report, "the live history refuses", "has been compacted" in run(*revert, "--yes"), True)
+        report.equal("the live history refuses", "has been compacted" in run(*revert, "--yes"), True)
         until("delete /app", *history)
         print(run(*revert, "--yes", f"--from={archive}").splitlines()[-1])
-        check(report, "the subtree is back with its ACLs", contents() == {**expected, "/app2": (b"", OPEN)}, True)
-        check(report, "the version has risen", session.call(Op.EXISTS, "/app", False)[0].version, 11)
-        check(report, "no sequence number is reused", session.call(Op.CREATE, "/app/n", b"", OPEN, SEQUENTIAL)[0] > paths[-1], True)
+        report.equal("the subtree is back with its ACLs", contents() == {**expected, "/app2": (b"", OPEN)}, True)
+        report.equal("the version has risen", session.call(Op.EXISTS, "/app", False)[0].version, 11)
+        report.equal("no sequence number is reused", session.call(Op.CREATE, "/app/n", b"", OPEN, SEQUENTIAL)[0] > paths[-1], True)
 
 
 def attributes(report: Report, directory: Path, binary: Path) -> None:
@@ -70,15 +70,15 @@ def attributes(report: Report, directory: Path, binary: Path) -> None:
         session.call(Op.SET_ACL, "/app/secret", [(31, "ip", "127.0.0.1")], -1)
         session.call(Op.CREATE, "/app/secret/child", b"", OPEN, 0)
         for selection in (["/app/secret"], ["--prefix", "/app"]):
-            check(report, f"history {selection} shows it once", run("history", *selection).count("set ACL /app/secret new ACL: ip:127.0.0.1:cdrwa"), 1)
-        check(report, "the preview shows it", "/app/secret ACL now: ip:127.0.0.1:cdrwa ACL after: world:anyone:cdrwa" in run(*revert, "--yes"), True)
-        check(report, "so does the history of the revert", run("history", "/app/secret").count("new ACL: world:anyone:cdrwa"), 1)
+            report.equal(f"history {selection} shows it once", run("history", *selection).count("set ACL /app/secret new ACL: ip:127.0.0.1:cdrwa"), 1)
+        report.equal("the preview shows it", "/app/secret ACL now: ip:127.0.0.1:cdrwa ACL after: world:anyone:cdrwa" in run(*revert, "--yes"), True)
+        report.equal("so does the history of the revert", run("history", "/app/secret").count("new ACL: world:anyone:cdrwa"), 1)
 
 
 def main(arguments: Sequence[str]) -> int:
     parser = argparse.ArgumentParser(prog="python3 -m checks.protocols.zookeeper undo", description=__doc__)
     parser.add_argument("quorate", type=Path, help="the Quorate binary")
-    binary, report = parser.parse_args(arguments).quorate, Report(False)
+    binary, report = parser.parse_args(arguments).quorate, Report()
     with report.part("undo") as directory:
         undo(report, directory, binary)
     with report.part("attributes") as directory:

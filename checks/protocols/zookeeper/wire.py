@@ -5,6 +5,7 @@ of strings (`S`), ACL entries (`A`) and identities (`I`). None stands for null.
 """
 
 import socket
+import ssl
 import struct
 from collections import deque
 from collections.abc import Sequence
@@ -204,9 +205,11 @@ class Reader:
 class Connection:
     """Checks that replies arrive in the order of their requests, and that they have no surplus bytes."""
 
-    def __init__(self, address: str) -> None:
+    def __init__(self, address: str, timeout: float = TIMEOUT, tls: ssl.SSLContext | None = None) -> None:
         host, _, port = address.rpartition(":")
-        self.socket = socket.create_connection((host, int(port)), timeout=TIMEOUT)
+        self.socket = socket.create_connection((host, int(port)), timeout)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_hostname=host)
         self.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self.input = self.socket.makefile("rb")
         self.xid = 0

@@ -11,8 +11,10 @@ so a check that injects a fault declares it first: `member.judge.explain("full-d
 from pathlib import Path
 
 from checks.support.harness.cluster import Cluster
+from checks.support.harness.gateway import b64
 from checks.support.harness.member import Member, Place, environment, member_flags, on_loopback
 from checks.support.harness.ports import free_port, free_ports
+from checks.support.harness.report import Report
 from checks.support.harness.skipping import missing_program, skip
 from checks.support.harness.waiting import Failed, Timeout, wait_for
 
@@ -20,6 +22,6 @@ from checks.support.harness.waiting import Failed, Timeout, wait_for
 ROOT = Path(__file__).resolve().parents[3]
 
 __all__ = [
-    "ROOT", "Cluster", "Failed", "Member", "Place", "Timeout", "environment", "free_port", "free_ports", "member_flags", "missing_program",
-    "on_loopback", "skip", "wait_for",
+    "ROOT", "Cluster", "Failed", "Member", "Place", "Report", "Timeout", "b64", "environment", "free_port", "free_ports", "member_flags",
+    "missing_program", "on_loopback", "skip", "wait_for",
 ]

@@ -11,16 +11,16 @@ from checks.support.harness.waiting import Failed
 COMMAND_TIMEOUT = 600
 
 
-def execute(*command: str | Path, input: str = "", seconds: float = COMMAND_TIMEOUT) -> subprocess.CompletedProcess[str]:
+def execute(*command: str | Path, input: str = "", seconds: float = COMMAND_TIMEOUT, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
     try:
-        return subprocess.run(command, input=input, capture_output=True, text=True, env=environment(), timeout=seconds)
+        return subprocess.run(command, input=input, capture_output=True, text=True, env=environment(), timeout=seconds, cwd=cwd)
     except subprocess.TimeoutExpired as expired:
         raise Failed(str(expired)) from None
 
 
-def output(*command: str | Path, input: str = "") -> str:
+def output(*command: str | Path, input: str = "", seconds: float = COMMAND_TIMEOUT) -> str:
     """The command must succeed."""
-    done = execute(*command, input=input)
+    done = execute(*command, input=input, seconds=seconds)
     if done.returncode:
         raise Failed(f"{' '.join(map(str, command))} ended with {done.returncode}: {done.stdout}{done.stderr}")
     return done.stdout

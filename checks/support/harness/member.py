@@ -4,6 +4,7 @@ import os
 import signal
 import subprocess
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Self
@@ -11,7 +12,7 @@ from urllib.parse import urlsplit
 
 from checks.support.harness.judge import Judge, verdict
 from checks.support.harness.ports import free_port
-from checks.support.harness.waiting import Failed, Timeout, wait_for
+from checks.support.harness.waiting import T, Errors, Failed, Timeout, wait_for
 
 # The exit code of a server that must not continue with its data, and the message of one that was removed.
 UNWELCOME, REMOVED = 5, "permanently removed from the cluster"
@@ -133,21 +134,19 @@ class Member:
             if any(word in ("--log-level=warn", "--log-level=error") or word.startswith("--log-outputs") for word in self.command):
                 self.judge.observe("its flags hide repairs from the judge")
 
-    def wait_until(self, what: str, is_met: Callable[[], object], seconds: float | None = None) -> None:
-        """Polls through connection errors. Fails with the log if the process exits or the time is over."""
+    def wait_until(self, what: str, is_met: Callable[[], T | None], seconds: float | None = None, tolerate: Errors = ()) -> T:
+        """Polls through connection errors and tolerated ones. Fails with the log if the process exits or the time is over."""
 
-        def poll() -> object:
-            try:
-                if is_met():
-                    return True
-            except OSError:
-                pass
+        def poll() -> T | None:
+            with suppress(OSError, *tolerate):
+                if result := is_met():
+                    return result
             if not self.running():
                 raise Failed(f"{self.name} exited with code {self.process.returncode} before {what}")
-            return False
+            return None
 
         try:
-            wait_for(what, poll, seconds)
+            return wait_for(what, poll, seconds)
         except Failed as failure:
             raise Failed(f"{failure}: {self.log_text(self.began_at)[-2000:]}") from None
 

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 
-from checks.support.harness import Cluster, Failed, Member
+from checks.support.harness import Cluster, Failed, Member, Report
 
 FULL = '{"level":"error","msg":"the disk is full"}'
 
@@ -89,15 +89,12 @@ def main(quorate: str, name: str = "") -> int:
             next(case for case in CASES if case.__name__ == name)(cluster, cluster.members[0])
             print("done")
         return 0
-    if failed := int(not skips_only_outside_ci()):
-        print("FAILED skips_only_outside_ci")
+    report = Report()
+    report.check("skips_only_outside_ci", skips_only_outside_ci())
     for case, finding in CASES.items():
         run = subprocess.run([sys.executable, "-m", "checks.support.harness.selftest", quorate, case.__name__], capture_output=True, text=True)
-        if run.stdout != "done\n" or run.returncode != bool(finding) or finding not in run.stderr:
-            failed += 1
-            print(f"FAILED {case.__name__}: {run}")
-    print(f"{len(CASES) + 1 - failed} passed, {failed} failed")
-    return int(failed > 0)
+        report.check(case.__name__, run.stdout == "done\n" and run.returncode == bool(finding) and finding in run.stderr, run)
+    return report.finish()
 
 
 if __name__ == "__main__":

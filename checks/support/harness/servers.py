@@ -5,14 +5,12 @@ import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 from checks.support.harness import Cluster, Member, Place, free_ports, member_flags
+from checks.support.harness.waiting import T
 
 HOST = "127.0.0.1"
 TIMEOUT = 120
-
-T = TypeVar("T")
 
 
 class Servers(Cluster, ABC):
@@ -64,11 +62,6 @@ class Servers(Cluster, ABC):
     @property
     def connect_string(self) -> str:
         return ",".join(self.addresses)
-
-    @property
-    def pids(self) -> list[int | None]:
-        """The process ID of each member, or None if it has been killed."""
-        return [self.processes[i].pid if i in self.processes else None for i in range(self.size)]
 
     def start(self, i: int, wait: bool = True) -> None:
         """Starts a member with the data that it has. Waiting until it serves requires a quorum."""

@@ -19,7 +19,7 @@ import subprocess
 import sys
 import threading
 
-from checks.support.harness import Cluster, skip
+from checks.support.harness import Cluster, Report, skip
 from checks.support.harness.certificates import Authority
 from checks.protocols.etcd.clients import programs
 from checks.protocols.etcd.clients.programs import Client, Missing
@@ -119,8 +119,8 @@ class Run:
             self.failures.append(line.removeprefix("FAILED "))
 
 
-def check(kind: str, command: list[str], etcdctl: str, clients: list[Client]) -> tuple[int, int]:
-    """All clients on a cluster of this kind: passed and failed checks."""
+def check(report: Report, kind: str, command: list[str], etcdctl: str, clients: list[Client]) -> None:
+    """All clients on a cluster of this kind."""
     with Cluster(kind, command, tls=True, flags=("--client-cert-auth",)) as cluster:
         authority = Authority(cluster.dir)
         for name in ("guest", "carol"):
@@ -157,8 +157,8 @@ def check(kind: str, command: list[str], etcdctl: str, clients: list[Client]) ->
             for reason in run.skipped:
                 skip(f"{run.client.name} against {kind}: {reason.removeprefix('skipped ')}")
             for failure in run.failures:
-                print(f"  FAILED {failure}")
-    return sum(run.passed for run in runs), sum(len(run.failures) for run in runs)
+                report.fail(failure)
+            report.passed += run.passed
 
 
 def main() -> None:
@@ -178,12 +178,10 @@ def main() -> None:
         clients.append(Client("clientv3 (Go)", programs.go(os.path.dirname(rust))))
     except Missing as lacking:
         skip(f"clientv3: {lacking}")
-    passed = failed = 0
+    report = Report()
     for kind, command in [("etcd", [program("ETCD", "etcd")]), ("quorate", [quorate, "serve"])]:
-        good, bad = check(kind, command, etcdctl, clients)
-        passed, failed = passed + good, failed + bad
-    print(f"{passed} passed, {failed} failed")
-    sys.exit(1 if failed else 0)
+        check(report, kind, command, etcdctl, clients)
+    sys.exit(report.finish())
 
 
 if __name__ == "__main__":

@@ -1,7 +1,6 @@
 """Uses all that the package etcd3gw offers, which speaks JSON. How it is called and what it prints:
 `table.py`."""
 
-import base64
 import queue
 import sys
 import threading
@@ -9,11 +8,8 @@ from urllib.parse import urlsplit
 
 from etcd3gw.client import Etcd3Client as Client
 
+from checks.support.harness import b64
 from checks.protocols.etcd.clients.said import PATIENCE, Wrong, check, expect, refusal, saw
-
-
-def text(word: str) -> str:
-    return base64.b64encode(word.encode()).decode()
 
 
 def keys(client: Client) -> None:
@@ -38,9 +34,9 @@ def ranges(client: Client) -> None:
 
 def transactions(client: Client) -> None:
     client.put("t/a", "1")
-    compare = {"key": text("t/a"), "result": "EQUAL", "target": "VALUE", "value": text("1")}
-    change = {"request_put": {"key": text("t/a"), "value": text("2")}}
-    read = {"request_range": {"key": text("t/a")}}
+    compare = {"key": b64("t/a"), "result": "EQUAL", "target": "VALUE", "value": b64("1")}
+    change = {"request_put": {"key": b64("t/a"), "value": b64("2")}}
+    read = {"request_range": {"key": b64("t/a")}}
     for _ in range(2):
         saw(
             "transaction",

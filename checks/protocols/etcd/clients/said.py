@@ -1,9 +1,10 @@
 """What the clients' programs in Python say to whoever runs them; `__main__.py` has the rules."""
 
 import sys
-import time
 from collections.abc import Callable
 from typing import Protocol, TypeVar
+
+from checks.support.harness import waiting
 
 # Seconds for what must happen at some time. A busy machine needs long.
 PATIENCE = 60
@@ -39,14 +40,7 @@ def wait_for(event: str) -> None:
 
 def until_done(run: Callable[[], Found], errors: tuple[type[Exception], ...]) -> Found:
     """Repeats what ends with one of these errors, for some time."""
-    deadline = time.monotonic() + PATIENCE
-    while True:
-        try:
-            return run()
-        except errors:
-            if time.monotonic() > deadline:
-                raise
-            time.sleep(0.1)
+    return waiting.wait_for("a request to succeed", lambda: [run()], PATIENCE, interval=0.1, tolerate=errors)[0]
 
 
 def saw(step: str, answer: object) -> None:
