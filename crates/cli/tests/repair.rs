@@ -310,30 +310,22 @@ fn forge(server: &Server) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Writes the record of a member whose store was last used by 0.3.0, and has been verified up to `position`.
-fn leave_unverified(server: &Server, position: &[u8]) {
-    let history = json!({ "compared": quorate_replica::now_millis(), "verified_until": position });
+/// Writes the record of a member whose store was last used by 0.3.0.
+fn leave_unverified(server: &Server) {
+    let history = json!({ "compared": quorate_replica::now_millis() });
     fs::write(server.data_dir.join("repair-history"), history.to_string()).unwrap();
 }
 
 #[tokio::test]
-async fn an_upgraded_single_member_resumes_its_verification_and_reports_damage() {
+async fn an_upgraded_single_member_reports_its_damage() {
     let mut server = single("repair-upgraded-alone", &["--scrub-interval=0"]).await;
     put_value(std::slice::from_ref(&server)).await;
     server.kill();
     forge(&server);
-    // The second position is a table after those with values.
-    for (position, findings) in [(0, 1), (3, 0)] {
-        leave_unverified(&server, &[position]);
-        server.start_and_serve().await;
-        let report = until_reported(&server, &server, |_| true).await;
-        assert_eq!(
-            report["scrub"]["damage"].as_array().map_or(0, Vec::len),
-            findings,
-            "{report}"
-        );
-        server.kill();
-    }
+    leave_unverified(&server);
+    server.start_and_serve().await;
+    let report = until_reported(&server, &server, |_| true).await;
+    assert_eq!(report["state"], "damaged", "{report}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -343,7 +335,7 @@ async fn an_upgraded_member_verifies_its_store_before_it_uses_it() {
     let server = &mut cluster.servers[0];
     server.kill();
     forge(server);
-    leave_unverified(server, &[]);
+    leave_unverified(server);
     server.start();
     wait_for("its port", async || server.status().await).await;
     let repair = until_repaired(server, 1).await;

@@ -141,6 +141,26 @@ fn a_store_that_is_empty_or_cannot_be_opened_again_is_not_verified() {
     assert!(!repairs.history.read(|saved| saved.structure_verified));
 }
 
+#[test]
+fn an_interrupted_verification_does_not_begin_again() {
+    let disk = MemDisk::default();
+    let kv = flushed_store(&disk);
+    let reads_from = |position: ScrubPosition| {
+        let repairs = Repairs::default();
+        repairs
+            .history
+            .update(|saved| saved.verified_until = position.to_bytes());
+        disk.take_reads();
+        verify_at_start(&repairs, &disk, &kv).unwrap();
+        assert!(repairs.history.read(|saved| saved.structure_verified));
+        disk.take_reads().len()
+    };
+    let first = kv
+        .scrubber()
+        .step(&ScrubPosition::default(), |bytes| bytes > 30_000);
+    assert!(reads_from(first.unwrap().unwrap().next.unwrap()) < reads_from(ScrubPosition::default()));
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_step_on_a_fast_disk_ends_as_soon_as_it_has_read_its_bytes() {
     let kv = flushed_store(&MemDisk::default());
