@@ -90,6 +90,7 @@ def rebuild(cluster: Cluster, peer: Client, member: int, binary: Path) -> None:
     wait_for(f"the removal of {server.name}", lambda: not ids() or peer.post("cluster/member/remove", {"ID": old_id}))
     wait_for(f"the addition of {server.name}", lambda: ids() or peer.post("cluster/member/add", {"peerURLs": urls}))
     shutil.rmtree(server.place.data_dir)
+    server.judge.explain("rejoin")
     server.command[0] = str(binary)
     server.set_flag("--initial-cluster-state", "existing")
     server.start()

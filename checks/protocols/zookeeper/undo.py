@@ -44,6 +44,7 @@ def undo(report: Report, directory: Path, binary: Path) -> None:
         session.call(Op.CREATE, "/app2", b"", OPEN, 0)
         until("No changes found", *history[:-1])
         report.equal("the live history refuses", "has been compacted" in run(*revert, "--yes"), True)
+        until("put /app2", "history", "--keyspace=zookeeper", "/app2", f"--from={archive}")
         until("delete /app", *history)
         print(run(*revert, "--yes", f"--from={archive}").splitlines()[-1])
         report.equal("the subtree is back with its ACLs", contents() == {**expected, "/app2": (b"", OPEN)}, True)
