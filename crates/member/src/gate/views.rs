@@ -97,7 +97,7 @@ impl Permit<'_> {
         self.store().read_on_node(serializable, read).await
     }
 
-    /// Like [`read_latest`](Permit::read_latest), and charges the result. `None` if the read needs a view. Reads that
+    /// Like `read_latest`, and charges the result. `None` if the read needs a view. Reads that
     /// turn out not to be small take turns: one change may wake a thousand of them.
     pub async fn read_quick<R: Send + 'static>(
         &self,
