@@ -59,7 +59,10 @@ pub(super) fn constraints(extension: &[u8]) -> Option<Vec<Name<'_>>> {
 /// Whether a path, from the leaf upwards, has no name below a constraint that lacks a valid domain. Go demands
 /// that of each name, even if only other types of name are constrained.
 pub(super) fn are_comparable(path: &[Fields<'_>]) -> bool {
-    let constrains = |cert: &Fields<'_>| cert.extension(oid::NAME_CONSTRAINTS).is_some();
+    let constrains = |cert: &Fields<'_>| {
+        let names = cert.extension(oid::NAME_CONSTRAINTS).and_then(constraints);
+        names.is_some_and(|names| names.iter().any(is_known))
+    };
     let is_host = |host: &str| {
         !host.is_empty() && is_domain(host) && !host.contains([':', '[']) && host.parse::<IpAddr>().is_err()
     };
@@ -91,7 +94,6 @@ fn is_mailbox(address: &str) -> bool {
     loop {
         match rest.next() {
             Some('\\') => local.extend(rest.next()),
-            Some('\t') => return false,
             Some('"') if is_quoted => {
                 return !local.contains(['\0', '\r', '\n'])
                     && rest.as_str().strip_prefix('@').is_some_and(is_domain);

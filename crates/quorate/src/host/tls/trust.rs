@@ -70,7 +70,7 @@ struct Search {
 
 impl ExtendedKeyUsageValidator for Search {
     fn validate(&self, usages: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        if self.steps.replace(self.steps.get() + 1) >= MAX_SEARCH_STEPS {
+        if self.steps.replace(self.steps.get() + 1) > MAX_SEARCH_STEPS {
             // Unlike most errors, this one ends the search.
             return Err(webpki::Error::MaximumPathBuildCallsExceeded);
         }

@@ -8,7 +8,7 @@
 //! cargo test -p quorate --lib record_the_verdicts_of_etcd -- --ignored
 //! ```
 //!
-//! Quorate must accept nothing that etcd refuses. `stricter.txt` lists exactly what only etcd accepts.
+//! Quorate must accept none of them that etcd refuses. `stricter.txt` lists exactly what only etcd accepts.
 //!
 //! `tests/certificate_forms.rs` covers whole handshakes, revocation and error messages, with certificates from
 //! OpenSSL.

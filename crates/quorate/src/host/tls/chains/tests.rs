@@ -339,21 +339,23 @@ fn a_wildcard_stands_for_exactly_one_label() {
     assert_eq!(["etcd", "a.b.etcd", "a.other"].map(covers), [false; 3]);
 }
 
+// etcd rejects a chain in each of the next three tests. Released versions accept them, so they must keep working.
+
 #[test]
-fn constraints_of_an_unknown_type_also_demand_a_domain() {
+fn constraints_of_an_unknown_type_demand_no_domain() {
     let root = excluding(root(), &[&der(REGISTERED_ID, [0x2a, 1])]);
-    assert_eq!(verdict([also_for(EMAIL, "a"), root]), '-');
+    assert_eq!(verdict([also_for(EMAIL, "a"), root]), 'b');
 }
 
 #[test]
-fn a_tab_in_a_quoted_mailbox_must_be_escaped() {
+fn a_tab_in_a_quoted_mailbox_need_not_be_escaped() {
     let verdict = |name| verdict([excluding(leaf(), &[&der(EMAIL, name)]), root()]);
-    assert_eq!(["\"a\\\tb\"@test", "\"a\tb\"@test"].map(verdict), ['b', '-']);
+    assert_eq!(["\"a\\\tb\"@test", "\"a\tb\"@test"].map(verdict), ['b', 'b']);
 }
 
 #[test]
-fn the_search_for_a_path_tries_100_issuers_including_the_root() {
-    for (dead_ends, expected) in [(98, 'b'), (99, '-')] {
+fn the_search_for_a_path_tries_101_issuers_including_the_root() {
+    for (dead_ends, expected) in [(99, 'b'), (100, '-')] {
         let mut chain = Chain::new(vec![leaf(), middle(), root()]);
         chain.extra.extend((0..dead_ends).map(|n| Cert {
             issuer: name("nobody"),
