@@ -65,6 +65,8 @@ mod snapshot;
 mod stalled_machine;
 mod status;
 pub mod stored;
+#[doc(hidden)]
+pub mod supervisor;
 mod tail;
 mod timers;
 mod upgrade;

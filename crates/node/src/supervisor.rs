@@ -1,0 +1,5 @@
+//! The life cycle of a member, without I/O.
+
+mod remedy;
+
+pub use remedy::Remedy;

@@ -1,0 +1,42 @@
+//! What an operator can do about a member that does not serve.
+
+/// An operator's action. Unless it says otherwise, it applies to one member. The harmless ones compare as less.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Remedy {
+    /// Start the members that are down.
+    Start,
+    /// Free space on the member's disk.
+    FreeSpace,
+    /// Make each peer address lead to its member, and repair the network between them.
+    CheckAddresses,
+    /// Mount each member's own data directory.
+    CheckVolumes,
+    /// Give all initial members the same list of members and the same token.
+    CheckSettings,
+    /// Restart the member with the release that the others run.
+    Upgrade,
+    /// Delete the witness's record, which belongs to another cluster.
+    DeleteWitnessRecord,
+    /// Let the member replace its ID and fetch the data from the others.
+    Rejoin,
+    /// Move the member's data directory away, keep it, and let the member rejoin.
+    MoveAway,
+    /// Remove the member from the cluster if it is still listed, and add it again.
+    AddAgain,
+    /// Stop the other process that runs as this member.
+    StopClone,
+    /// Restart all members with a request to recover the cluster.
+    RecoverFrom {
+        /// The member with the newest usable data.
+        name: String,
+        /// The cluster that its data belongs to.
+        cluster: u64,
+    },
+    /// Stop all members, and recover the cluster from the newest intact data directory.
+    RecoverOffline,
+    /// The members' states differ. Choose one, recover the cluster from it, and move the others away.
+    ChooseStore,
+    /// If no member has usable data, restore a backup or salvage what is intact.
+    RestoreBackup,
+}
