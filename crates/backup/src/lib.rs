@@ -29,6 +29,7 @@ mod live;
 mod log;
 pub mod migrate;
 mod recover;
+mod recover_from;
 mod replay;
 mod tree_check;
 pub mod witness;
@@ -38,6 +39,8 @@ pub use export::{Part, export};
 pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
 pub use live::{Granted, LiveCopy};
 pub use recover::{recover_and_bump, recover_with_bump};
+#[doc(hidden)]
+pub use recover_from::member_policy;
 
 /// The etcd cluster and storage version that snapshots record and that clients are told.
 pub const CLUSTER_VERSION: &str = "3.6.0";

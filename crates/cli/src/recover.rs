@@ -1,7 +1,6 @@
 //! `quorate recover`: the last resort when a majority of a cluster is lost for good. It shows what one
 //! surviving data directory holds and what may be lost. It makes a new cluster of it only after the operator,
-//! or a script, has named the cluster's id. `--force-new-cluster` and `--recover-from` do the same at the start of
-//! a server.
+//! or a script, has named the cluster's id. `--force-new-cluster` does the same at the start of a server.
 
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
@@ -76,27 +75,6 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
     tracing::warn!(
         "the new cluster reuses the revisions of lost writes, so clients that resume a watch may miss \
          changes: restart them. `quorate recover --bump-revision N --mark-compacted` avoids this"
-    );
-    Ok(())
-}
-
-/// `--recover-from`: makes a new cluster with places for the other members. It always raises the revision, since
-/// reused revisions would make watchers miss changes.
-pub fn at_start(dir: &Path, cluster: u64) -> Result<(), Failure> {
-    let bump = Bump {
-        revisions: 1_000_000_000,
-        mark_compacted: true,
-    };
-    let recovered = recover_and_bump(dir, Recovery::of(cluster).keep_members(true), bump);
-    let (recovered, revision) =
-        recovered.map_err(|error| Failure::refused(format!("--recover-from: {error}")))?;
-    tracing::warn!(
-        former_cluster = format!("{cluster:x}"),
-        cluster = format!("{:x}", recovered.cluster),
-        last_entry = %recovered.before.last_log,
-        revision,
-        "recovered the cluster from this member: writes after its last log entry are lost, and the other \
-         members rejoin by themselves"
     );
     Ok(())
 }

@@ -2,24 +2,21 @@
 //! is in `quorate-server`.
 
 mod empty_start;
-mod join;
 mod network;
 mod rejoin;
 mod shutdown;
 
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::net::TcpListener;
 use std::path::Path;
-use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::rejoin::{Admission, Rejoin};
-use quorate::{Fatal, Handle, Joined, Membership, Owner, StartError, TcpTransport, Transport};
-use quorate_server::backup::NodeConfigSource;
+use quorate::{Handle, Joined, Membership, Owner, StartError, Transport};
 use quorate_server::{
-    API_VERSION, Address, ConsulPort, KvMachine, Member, Port, ServeError, ServerConfig, ServerOptions,
-    Serves, ZooKeeperPort, peer_url,
+    API_VERSION, Address, ConsulPort, Hooks, KvMachine, Member, Port, ServerConfig, ServerOptions, Serves,
+    ZooKeeperPort,
 };
 
 use crate::client::Failure;
@@ -28,10 +25,8 @@ use crate::demo::partition::Partition;
 use crate::flags::{self, Action, FlagErrors, Program, Values};
 use crate::settings::Settings;
 use crate::{data_dir, logging, notify, output, recover};
-use join::{announce_joining, join};
 pub use network::bind;
-use network::{Certificates, cannot_listen, certificates, dead_after, transport};
-use rejoin::{RecoverFrom, with_probes};
+use network::{certificates, transport};
 use shutdown::{Signals, closed_stdin, shutdown_requested};
 
 /// What `quorate version` and `--version` print.
@@ -132,7 +127,7 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     });
     match all {
         Some(failure) => Err(failure),
-        None => Ok(Start::Founder(Box::new(server_config(settings, None)), peers)),
+        None => Ok(Start::Founder(Box::new(server_config(settings)), peers)),
     }
 }
 
@@ -216,13 +211,12 @@ fn has_membership(layout: Layout, values: &Values) -> Result<bool, DataDirError>
 
 fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
     let joins = values.get("initial-cluster-state") == "existing";
-    let recover_from = RecoverFrom::of(values)?;
+    let policy = rejoin::policy(values)?;
     let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
-    let is_repaired = |error: &StartError| {
-        values.rejoins() && (matches!(error, StartError::Identity { .. }) || error.is_unreadable())
-    };
+    // The supervisor finds these again, and knows what to do.
+    let is_loss = |error: &StartError| matches!(error, StartError::Identity { .. }) || error.is_unreadable();
     let returns = match has_membership(layout, values) {
-        Err(DataDirError::Node(error)) if is_repaired(&error) => true,
+        Err(DataDirError::Node(error)) if is_loss(&error) => true,
         returns => returns?,
     };
     let mut settings = settings_of(values, returns)?;
@@ -234,7 +228,7 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     }
     let node_dir = data_dir::prepare(layout, values, &settings)?;
     let owner = match quorate::owner(&node_dir) {
-        Err(error) if is_repaired(&error) => None,
+        Err(error) if is_loss(&error) => None,
         owner => owner.map_err(DataDirError::Node)?,
     };
     if let Some(owner) = owner.as_ref().filter(|_| returns) {
@@ -247,142 +241,82 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     settings.data_dir = node_dir;
     crate::block_on(async {
         let partition = Partition::of_this_process();
-        let process = Process {
-            transport: transport(&settings, &peer_tls, partition.as_ref())?,
-            values,
-            settings,
-            listeners,
-            peer_tls,
-            client_tls,
-        };
+        let transport = transport(&settings, &peer_tls, partition.as_ref())?;
+        let mut config = server_config(settings.clone());
+        (config.join, config.listeners) = (settings.joins, listeners);
+        (config.client_tls, config.peer_tls) = (client_tls, peer_tls);
+        if transport.is_some() {
+            // The transport listens by itself.
+            config.listen_peers.clear();
+            config.transport = transport.clone();
+        }
         let failed = |error: std::io::Error| Failure::refused(format!("cannot handle signals: {error}"));
         let parent = values
             .is_true("exit-with-parent")
             .then(|| closed_stdin(partition));
         let stop = shutdown_requested(Signals::new().map_err(failed)?, parent);
-        let first = Origin {
-            owner,
-            returns,
-            recover_from,
+        let stop = async {
+            stop.await;
+            notify::tell("STOPPING=1");
         };
-        let ended = process.run(first, pin!(stop)).await;
-        if ended.is_ok() {
-            tracing::info!("shut down cleanly");
+        let process = Process {
+            may_bootstrap: !returns && !settings.joins,
+            values,
+            settings,
+            transport,
+        };
+        if let Err(exit) = quorate_server::supervise(config, process.options(), policy, process, stop).await {
+            notify::tell("STOPPING=1");
+            return Err(if exit.is_final {
+                Failure::must_not_restart(exit.to_string())
+            } else {
+                Failure::refused(exit.to_string())
+            });
         }
-        ended
+        tracing::info!("shut down cleanly");
+        Ok(())
     })
 }
 
-/// What stays the same while a process starts its server, perhaps several times and under different IDs.
+/// What the command adds to a supervised server.
 struct Process<'a> {
     values: &'a Values,
     settings: Settings,
-    listeners: Vec<Arc<TcpListener>>,
-    peer_tls: Certificates,
-    client_tls: Certificates,
     /// `None`: plain TCP.
     transport: Option<Arc<dyn Transport>>,
+    /// It is an initial member without data, and has not started yet.
+    may_bootstrap: bool,
 }
 
-/// What the process has found before its first start.
-struct Origin {
-    owner: Option<Owner>,
-    /// See [`has_membership`].
-    returns: bool,
-    recover_from: Option<RecoverFrom>,
-}
+impl Hooks for Process<'_> {
+    /// Keeps a service manager from giving up.
+    async fn waiting(&mut self) -> Infallible {
+        tokio::time::sleep(notify::READY_WITHOUT_MAJORITY).await;
+        notify::tell("READY=1\nSTATUS=Waiting to join the cluster");
+        std::future::pending().await
+    }
 
-/// How one start has ended.
-enum Ended {
-    /// On request.
-    Stopped,
-    /// The member may come back under another ID. Otherwise the process ends with this failure.
-    Rejoins(Option<Failure>),
+    async fn objection(&mut self, joined: Option<&Joined>) -> Option<String> {
+        let bootstraps = std::mem::take(&mut self.may_bootstrap) && joined.is_none();
+        if bootstraps
+            && self.values.is_true("refuse-empty-start")
+            && let Err(failure) =
+                empty_start::check(&self.settings, self.values, self.transport.clone()).await
+        {
+            return Some(failure.message);
+        }
+        data_dir::restrict_permissions(&self.settings.data_dir);
+        None
+    }
+
+    async fn serving(&mut self, node: Handle<KvMachine>) -> Infallible {
+        warn_if_alone(&self.settings, &node.status().membership);
+        let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
+        notify::when_ready(caught_up(&node), patience, notify::tell).await
+    }
 }
 
 impl Process<'_> {
-    async fn run(&self, origin: Origin, mut stop: Pin<&mut impl Future<Output = ()>>) -> Result<(), Failure> {
-        let (mut rejoin, mut joined) = tokio::select! {
-            admitted = self.first_admission(origin) => admitted?,
-            () = &mut stop => return Ok(()),
-        };
-        loop {
-            let Ended::Rejoins(failure) = self.serve(joined, &mut rejoin, stop.as_mut()).await? else {
-                return Ok(());
-            };
-            joined = tokio::select! {
-                admitted = self.admit(&mut rejoin, failure) => admitted?,
-                () = &mut stop => return Ok(()),
-            };
-        }
-    }
-
-    async fn first_admission(&self, origin: Origin) -> Result<(Rejoin, Option<Joined>), Failure> {
-        let (settings, mut rejoin) = (&self.settings, rejoin::policy(self.values));
-        if let Some(request) = &origin.recover_from {
-            let config = self.config(None);
-            let recovery = request.carry_out(origin.owner.as_ref(), &config, self.peers(false)?, rejoin);
-            rejoin = with_probes(&config, recovery).await??;
-        }
-        let joined = match origin.owner {
-            _ if rejoin.is_automatic() => self.admit(&mut rejoin, None).await?,
-            // As in etcd, a member that was started before continues, whatever the flag says.
-            None if settings.joins => Some(join(settings, self.transport.clone()).await?),
-            _ if origin.returns || settings.members.len() == 1 => None,
-            _ => self.admit(&mut rejoin, None).await?,
-        };
-        let bootstraps = !origin.returns && !settings.joins && joined.is_none();
-        if bootstraps && self.values.is_true("refuse-empty-start") {
-            empty_start::check(settings, self.values, self.transport.clone()).await?;
-        }
-        Ok((rejoin, joined))
-    }
-
-    /// Finds out whether the member starts as configured, or joins under another ID.
-    async fn admit(&self, rejoin: &mut Rejoin, earlier: Option<Failure>) -> Result<Option<Joined>, Failure> {
-        let (config, waits) = (self.config(None), rejoin.is_automatic());
-        let mut node = config.node_config();
-        node.join = self.settings.joins;
-        let admission = rejoin.admit(&node, self.peers(waits)?);
-        let admission = if waits {
-            with_probes(&config, admission).await?
-        } else {
-            admission.await
-        };
-        Ok(
-            match admission.map_err(|error| rejoin::failure(error, earlier, rejoin))? {
-                Admission::Joined(joined) => Some(announce_joining(joined)),
-                _ => None,
-            },
-        )
-    }
-
-    /// A transport for the time in which the node does not use its own.
-    fn peers(&self, listens: bool) -> Result<Arc<dyn Transport>, Failure> {
-        if let Some(transport) = &self.transport {
-            return Ok(transport.clone());
-        }
-        let addresses = if listens {
-            &self.settings.listen_peers.plain[..]
-        } else {
-            &[]
-        };
-        let transport = TcpTransport::new(bind(addresses)?.0, dead_after(&self.settings));
-        Ok(Arc::new(transport.map_err(cannot_listen)?))
-    }
-
-    fn config(&self, joined: Option<Joined>) -> ServerConfig {
-        let mut config = server_config(self.settings.clone(), joined);
-        config.listeners = self.listeners.clone();
-        (config.client_tls, config.peer_tls) = (self.client_tls.clone(), self.peer_tls.clone());
-        if self.transport.is_some() {
-            // The transport listens by itself.
-            config.listen_peers.clear();
-            config.transport = self.transport.clone();
-        }
-        config
-    }
-
     fn options(&self) -> ServerOptions {
         let (settings, values) = (&self.settings, self.values);
         let mut options = ServerOptions::default();
@@ -400,73 +334,6 @@ impl Process<'_> {
         options.consul = settings.consul.clone();
         options.dns_ports = settings.dns_ports.clone();
         options
-    }
-
-    /// Starts the server, and runs it until it ends.
-    async fn serve(
-        &self,
-        joined: Option<Joined>,
-        rejoin: &mut Rejoin,
-        stop: Pin<&mut impl Future<Output = ()>>,
-    ) -> Result<Ended, Failure> {
-        let (config, peers) = (self.config(joined), self.peers(false)?);
-        data_dir::restrict_permissions(&config.data_dir);
-        let mut server = match quorate_server::start_with(config, self.options()).await {
-            Ok(server) => server,
-            Err(ServeError::Node(error)) => {
-                let failure = match error {
-                    StartError::Refused { .. } => Failure::must_not_restart(error.to_string()),
-                    _ => Failure::refused(error.to_string()),
-                };
-                return if rejoin.start_failed(&error) {
-                    let has_peers = self.settings.joins || self.settings.members.len() > 1;
-                    Ok(Ended::Rejoins(Some(if has_peers && !rejoin.is_automatic() {
-                        rejoin::with_remedy(failure)
-                    } else {
-                        failure
-                    })))
-                } else {
-                    Err(failure)
-                };
-            }
-            Err(error) => return Err(Failure::refused(error.to_string())),
-        };
-        let (node, mut had_leader) = (server.node().clone(), false);
-        warn_if_alone(&self.settings, &node.status().membership);
-        let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
-        let is_manual = !rejoin.is_automatic();
-        let failure = |fatal: &Fatal| match fatal {
-            // A new ID does not help a member whose history conflicts with the cluster's.
-            Fatal::Refused(_)
-                if is_manual
-                    && node.status().membership.voters.len() > 1
-                    && node.repair_status().history.conflicts.is_empty() =>
-            {
-                rejoin::with_remedy(Failure::must_not_restart(fatal.to_string()))
-            }
-            Fatal::Removed | Fatal::Refused(_) => Failure::must_not_restart(fatal.to_string()),
-            _ => Failure::refused(fatal.to_string()),
-        };
-        let ended = tokio::select! {
-            ended = server.ended() => Some(ended),
-            () = stop => None,
-            () = rejoin.watch(&node, peers, &mut had_leader) => {
-                server.shutdown().await.map_err(|fatal| failure(&fatal))?;
-                return Ok(Ended::Rejoins(None));
-            }
-            never = notify::when_ready(caught_up(&node), patience, notify::tell) => match never {},
-        };
-        if let Some(Err(fatal)) = &ended
-            && rejoin.ended(fatal, node.status(), had_leader)
-        {
-            return Ok(Ended::Rejoins(Some(failure(fatal))));
-        }
-        notify::tell("STOPPING=1");
-        let ended = match ended {
-            Some(ended) => ended,
-            None => server.shutdown().await,
-        };
-        ended.map(|()| Ended::Stopped).map_err(|fatal| failure(&fatal))
     }
 }
 
@@ -528,27 +395,19 @@ async fn caught_up(node: &Handle<KvMachine>) {
 }
 
 /// Turns the settings into the configuration of the server.
-pub fn server_config(settings: Settings, joined: Option<Joined>) -> ServerConfig {
-    let founders = || {
-        let members = settings.members.iter().map(|(id, member)| {
-            let peer_urls = member.peer_urls.iter().map(ToString::to_string).collect();
-            let name = member.name.clone();
-            (*id, Member { name, peer_urls })
-        });
-        (settings.id, settings.cluster_id, members.collect())
-    };
-    let found = |joined: &Joined| {
-        let members = joined.members.iter().map(|(id, member)| {
-            let peer_urls = member.addresses.iter().map(|at| peer_url(at)).collect();
-            let name = member.name.clone();
-            (*id, Member { name, peer_urls })
-        });
-        (joined.id, joined.cluster, members.collect())
-    };
-    let (id, cluster, members) = joined.as_ref().map_or_else(founders, found);
-    let mut config = ServerConfig::new(id, cluster, members, settings.data_dir);
+pub fn server_config(settings: Settings) -> ServerConfig {
+    let members = settings.members.iter().map(|(id, member)| {
+        let peer_urls = member.peer_urls.iter().map(ToString::to_string).collect();
+        let name = member.name.clone();
+        (*id, Member { name, peer_urls })
+    });
+    let mut config = ServerConfig::new(
+        settings.id,
+        settings.cluster_id,
+        members.collect(),
+        settings.data_dir,
+    );
     config.name = settings.name;
-    config.join = joined.is_some();
     config.token = Some(settings.token);
     config.priority = settings.priority;
     config.lease_reads = settings.lease_reads;

@@ -2,7 +2,7 @@
 //! against the state machine. Nothing is written here; a fresh log gets its first mark with the first write.
 
 use bytes::Bytes;
-use quorate_base::{Damage, DamageKind, Index, LogId, NodeId, REJOIN, Term};
+use quorate_base::{Damage, DamageKind, Index, LogId, NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::{EntryShape, HardState, Membership, Raft, Restored, SnapMeta};
 use quorate_wal::Record;
@@ -51,10 +51,7 @@ pub enum BootError {
         why: &'static str,
     },
     /// The recorded commit index is beyond the end.
-    #[error(
-        "the log ends at entry {last}, but entry {commit} was committed: the end of the log is missing; \
-         {REJOIN}"
-    )]
+    #[error("the log ends at entry {last}, but entry {commit} was committed: the end of the log is missing")]
     CommitLost {
         /// The commit index.
         commit: Index,
@@ -64,7 +61,7 @@ pub enum BootError {
     /// The store is ahead of the log.
     #[error(
         "the store has applied entry {machine}, but the log ends at entry {last}: one of them was replaced \
-         or lost; {REJOIN}"
+         or lost"
     )]
     MachineAhead {
         /// What the state machine has.
@@ -75,7 +72,7 @@ pub enum BootError {
     /// The store lacks entries that the log no longer has.
     #[error(
         "the store has applied entry {machine}, but the log starts after entry {base}: the store was \
-         replaced or lost; {REJOIN}"
+         replaced or lost"
     )]
     MachineBehind {
         /// What the state machine has.

@@ -147,6 +147,7 @@ pub use quorate_base::{
 pub use quorate_node::Upgrade;
 pub use quorate_node::groups::{ReplicaReport, ReplicaSet, ReplicaState};
 pub use quorate_node::history::{HistoryStatus, Relation};
+#[doc(inline)]
 pub use quorate_node::supervisor::Remedy;
 pub use quorate_raft::{Priority, Promote};
 pub use repair::{Absence, Audit, CompareError, Repair, RepairObstacle, RepairPhase, RepairStatus, Verdict};

@@ -10,8 +10,10 @@ use quorate_base::disk::is_full;
 use quorate_base::{Disk, Index, NodeId, Shrink, StateMachine};
 use quorate_node::event::MachineOp;
 use quorate_node::handshake::{NodeInfo, Served};
+use quorate_node::history::HistoryFile;
 use quorate_node::known_peers::KnownPeers;
 use quorate_node::repair::RepairSetup;
+use quorate_node::supervisor::successor_mark;
 use quorate_node::{Boot, BootError, MEMBERSHIP_LEVEL, Node, NodeConfig};
 use quorate_raft::Limits;
 use quorate_wal::{Options, Wal};
@@ -249,9 +251,16 @@ fn open_log_with(
         Kind::ManyGroups => Wal::open(disk.clone(), options, visit)?,
     };
     if let Some(first) = identity.recovered() {
-        let survey = log.survey().map_err(unusable(dir))?;
+        let mut survey = log.survey().map_err(unusable(dir))?;
         if survey.last.index < first.index {
             let former = crate::recover::places::read(&**disk, dir, identity.cluster())?;
+            // The history is still the former cluster's, since no node has run since the recovery.
+            if let Ok(Some(file)) = HistoryFile::load(&**disk) {
+                survey
+                    .config
+                    .removed
+                    .insert(successor_mark(file.cluster, file.provenance.history.id()));
+            }
             let (begins, records) = survey.begin(identity.member(), former);
             if begins != first {
                 return Err(StartError::Boot {

@@ -4,6 +4,7 @@
 //! | Modules | Job |
 //! | --- | --- |
 //! | [`config`], [`server`] | Configuration, startup and shutdown |
+//! | `supervised`, `waiting` | [Restarts](supervise) under a new ID, and health checks until then |
 //! | `sockets`, `listener`, `tls` | Accept client connections and pass them to a protocol's handler |
 //! | `client_threads`, `open_files` | The threads that serve connections, and the connection limit |
 //! | `http` | The handler for HTTP: gRPC, the JSON gateway, Consul's API, health checks and metrics |
@@ -21,6 +22,7 @@ mod open_files;
 pub mod root_password;
 pub mod server;
 mod sockets;
+mod supervised;
 mod tls;
 mod waiting;
 mod zookeeper;
@@ -40,5 +42,6 @@ pub use quorate_replica::{
 pub use quorate_zookeeper::Options as ZooKeeperOptions;
 pub use server::{EndError, ServeError, Server, serve, start, start_with};
 pub use sockets::{listen, listen_for_clients};
+pub use supervised::{Hooks, supervise};
 pub use waiting::Waiting;
 pub use zookeeper::ZooKeeperPort;

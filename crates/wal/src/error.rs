@@ -3,7 +3,7 @@
 use std::io;
 
 use quorate_base::disk::is_full;
-use quorate_base::{GroupId, Index, REJOIN};
+use quorate_base::{GroupId, Index};
 use thiserror::Error;
 
 /// Why a member must not go on with a damaged log.
@@ -11,7 +11,7 @@ const LOST: &str = "acknowledged entries may be lost, so this member must not st
 
 /// A place in the log that no longer holds what was durable there.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("{file} is corrupt at offset {offset}: {why}{}; {LOST}: {REJOIN}", .index.map(|i| format!(" (first affected index: {i})")).unwrap_or_default())]
+#[error("{file} is corrupt at offset {offset}: {why}{}; {LOST}", .index.map(|i| format!(" (first affected index: {i})")).unwrap_or_default())]
 pub struct Damage {
     /// The segment's file name.
     pub file: String,
@@ -68,13 +68,13 @@ pub enum OpenError {
     #[error("the log cannot be opened: {0}")]
     Damaged(#[from] Damage),
     /// A segment between two others is missing.
-    #[error("the log cannot be opened: segment {file} is missing; {LOST}: {REJOIN}")]
+    #[error("the log cannot be opened: segment {file} is missing; {LOST}")]
     MissingSegment {
         /// The missing file.
         file: String,
     },
     /// There is no log although [`Options::must_exist`](crate::Options::must_exist) was set.
-    #[error("the log cannot be opened: no segment files were found; {LOST}: {REJOIN}")]
+    #[error("the log cannot be opened: no segment files were found; {LOST}")]
     Missing,
     /// A segment belongs to another log.
     #[error(

@@ -8,15 +8,15 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{JoinError, Transport};
+use quorate::{JoinError, Joined, Transport};
 use quorate_server::backup::archive::{Archive, Place, redact, timelines_of_cluster};
+use quorate_server::peer_address;
 use tokio::task::JoinSet;
 
-use super::join::{ask_members, own_addresses, peer_addresses};
 use crate::client::Failure;
 use crate::flags::Values;
 use crate::output::shell_word;
-use crate::settings::Settings;
+use crate::settings::{self, Settings};
 
 /// A member must not wait forever for a backup location that hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -87,6 +87,28 @@ async fn is_majority_running(settings: &Settings, transport: Option<Arc<dyn Tran
     let answers = asking.join_all().await;
     let lists_this_member = |answer: &&_| **answer == Err(JoinError::Votes(settings.id));
     answers.iter().filter(lists_this_member).count() > settings.members.len() / 2
+}
+
+fn peer_addresses(member: &settings::Member) -> Vec<String> {
+    let urls = member.peer_urls.iter();
+    urls.map(|url| peer_address(&url.to_string())).collect()
+}
+
+/// Asks some members for this member's id and the cluster's members.
+async fn ask_members(
+    others: &[String],
+    own: &[String],
+    transport: Option<Arc<dyn Transport>>,
+) -> Result<Joined, JoinError> {
+    match transport {
+        Some(transport) => quorate::join_over(transport, others, own).await,
+        None => quorate::join(others, own).await,
+    }
+}
+
+fn own_addresses(settings: &Settings) -> Vec<String> {
+    let own = settings.members.get(&settings.id);
+    own.map(peer_addresses).unwrap_or_default()
 }
 
 async fn timelines(place: &Place, cluster: u64) -> Result<Vec<u64>, Refusal> {

@@ -60,11 +60,11 @@ pub(super) fn transport(
     }))
 }
 
-pub(super) fn dead_after(settings: &Settings) -> Duration {
+fn dead_after(settings: &Settings) -> Duration {
     (settings.election * 3).max(Duration::from_secs(3))
 }
 
-pub(super) fn cannot_listen(error: std::io::Error) -> Failure {
+fn cannot_listen(error: std::io::Error) -> Failure {
     Failure::refused(format!("cannot listen for peers: {error}"))
 }
 

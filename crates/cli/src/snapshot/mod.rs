@@ -276,7 +276,7 @@ pub fn config_of(args: &FounderArgs) -> Result<ServerConfig, Failure> {
         Program::Quorate
     };
     settings.data_dir = Layout::of(&settings.data_dir)?.node_dir(&settings.data_dir, program)?;
-    Ok(serve::server_config(settings, None))
+    Ok(serve::server_config(settings))
 }
 
 /// Ends a restore that has succeeded: says what was made, and what comes next.

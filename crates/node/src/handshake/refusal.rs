@@ -137,7 +137,7 @@ pub enum Refusal {
     #[error(
         "member {:x} was last seen with a different data directory (incarnation {known:016x}, now \
          {shown:016x}): its data was lost, or two machines share one ID. It is rejected because it could \
-         vote twice and lose committed entries: {REMEDY}", .id.0
+         vote twice and lose committed entries", .id.0
     )]
     Wiped {
         /// The dialler.
@@ -151,8 +151,7 @@ pub enum Refusal {
     #[error(
         "{COPY} {:x} is older than when it was last seen: {older}. It was restored \
          from an old copy, or another process started from a copy now runs as this member. It is rejected \
-         because it could vote twice and lose committed entries. If another process runs as this member, \
-         stop this one permanently. Otherwise, {REMEDY}", .id.0
+         because it could vote twice and lose committed entries", .id.0
     )]
     OlderData {
         /// The dialler.
@@ -164,8 +163,7 @@ pub enum Refusal {
     #[error(
         "{COPY} {:x} has diverged from the one last seen, at start number {boot}. It \
          was restored from an old copy, or another process runs from a copy of it. It is rejected because \
-         it could vote twice and lose committed entries. If another process runs as this member, stop this \
-         one permanently. Otherwise, {REMEDY}", .id.0
+         it could vote twice and lose committed entries", .id.0
     )]
     Duplicate {
         /// The dialler.
@@ -174,11 +172,6 @@ pub enum Refusal {
         boot: u64,
     },
 }
-
-/// How to bring back a machine whose member id cannot be used again.
-const REMEDY: &str = "unless it is set to rejoin by itself, remove the member from the cluster, empty its data directory, and add it as a new \
-    member with a new ID. That needs a quorum: if most members are rejected, as after restoring volume \
-    snapshots, keep their data and recover the cluster from the member with the newest log";
 
 /// How the refusals of a copied data directory begin. Version 0.2.0 recognizes them by this, so it must not change.
 const COPY: &str = "the data directory of member";

@@ -228,8 +228,7 @@ impl Tracker {
         ops.push(RepairOp::Contradicted(format!(
             "its committed entries, up to entry {}, contradict {other}. A majority has probably lost data or was \
              restored from older copies, so this member may have the only copy of acknowledged writes. Its data is \
-             unchanged: compare it with the cluster's, then either move it away and add the member again, or \
-             recover the cluster from it",
+             unchanged",
             raft.commit()
         )));
     }

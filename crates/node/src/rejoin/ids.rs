@@ -64,7 +64,7 @@ pub fn recent_replacements(config: &Membership, place: NodeId, now: u32) -> u32 
 }
 
 /// Members of all releases compare the result, so it never changes.
-fn hash(words: [u64; 2]) -> u64 {
+pub(crate) fn hash(words: [u64; 2]) -> u64 {
     let half = |[a, b]: [u64; 2]| u64::from(crc32c::crc32c(&[a.to_le_bytes(), b.to_be_bytes()].concat()));
     half(words) << 32 | half([words[1], words[0]])
 }

@@ -19,7 +19,7 @@ pub enum Denial {
     #[error("the cluster has no member with this peer address: it was removed, or has not been added")]
     NotMember,
     /// Several members have it.
-    #[error("several members have this peer address: correct their addresses")]
+    #[error("several members have this peer address")]
     Ambiguous,
     /// The applicant did not answer at the registered address.
     #[error("the leader does not reach this process at the member's registered peer address")]
@@ -31,13 +31,10 @@ pub enum Denial {
     #[error("the peer certificate is not valid for the member with this peer address")]
     Certificate,
     /// The applicant's release is too old for the cluster.
-    #[error("the cluster uses features that this release does not support: upgrade this member")]
+    #[error("the cluster uses features that this release does not support")]
     Features,
     /// The member was replaced too often.
-    #[error(
-        "this member has reached its limit of new IDs in 24 hours, so its storage is probably failing: repair \
-         it, then remove the member and add it again"
-    )]
+    #[error("this member has reached its limit of new IDs in 24 hours, so its storage is probably failing")]
     Limit,
     /// The remaining voters that are running would not be a quorum.
     #[error("too few of the other voters are running to replace this member")]

@@ -102,7 +102,7 @@ pub struct Applicant {
     pub cluster: u64,
     /// The member that its data belongs to, if that is known.
     pub former: Option<NodeId>,
-    /// The end of its log, if that can be read.
+    /// The end of its log, if that can be read and its state is not known to be damaged.
     pub last: LogId,
     /// Its ID as an initial member.
     pub id: NodeId,
@@ -140,6 +140,8 @@ pub struct View {
     pub nonce: Option<u64>,
     /// Its history. Release 0.2.0 sends none.
     pub history: History,
+    /// Its state is under repair, so no cluster can be recovered from it. Releases up to 0.3.0 do not say.
+    pub is_damaged: bool,
 }
 
 impl From<Welcome> for View {
@@ -243,6 +245,7 @@ impl View {
         bytes.extend([self.has_served, self.leads, self.knows_asker].map(u8::from));
         bytes.put_u64(self.nonce.unwrap_or(0));
         self.history.write(bytes);
+        bytes.put_u8(self.is_damaged.into());
     }
 
     fn read(reader: &mut Reader) -> Result<View, DecodeError> {
@@ -260,6 +263,7 @@ impl View {
             view.nonce = Some(reader.u64()?).filter(|nonce| *nonce != 0);
             view.history = History::read(reader)?;
         }
+        view.is_damaged = !reader.is_empty() && reader.bool()?;
         Ok(view)
     }
 }

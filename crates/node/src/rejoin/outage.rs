@@ -12,7 +12,7 @@ use super::{Applicant, Data, Reply, View, is_successor, place_of};
 pub struct Outage {
     /// So many voters have reported the loss of their data that the others can never be a quorum.
     pub is_permanent: bool,
-    /// The name and the cluster of the member with the newest log, among those that replied.
+    /// The name and the cluster of the member with the newest log, among those that replied and are not damaged.
     pub survivor: Option<(String, u64)>,
 }
 
@@ -44,7 +44,9 @@ impl Outage {
             };
             is_permanent = !has_quorum_with_witness(&newest.config, |id| !has_lost(id));
         }
-        let running = views().map(|view| (view.last, describe(&view.config, view.member).name, view.cluster));
+        let running = views()
+            .filter(|view| !view.is_damaged)
+            .map(|view| (view.last, describe(&view.config, view.member).name, view.cluster));
         let waiting =
             applicants().map(|applicant| (applicant.last, applicant.name.clone(), applicant.cluster));
         // The name breaks ties, so that all members advise the same.

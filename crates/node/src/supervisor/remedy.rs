@@ -12,7 +12,7 @@ pub enum Remedy {
     CheckAddresses,
     /// Mount each member's own data directory.
     CheckVolumes,
-    /// Give all initial members the same list of members and the same token.
+    /// Correct the members' settings: the initial members and their token, or their addresses and certificates.
     CheckSettings,
     /// Restart the member with the release that the others run.
     Upgrade,

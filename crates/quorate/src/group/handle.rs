@@ -50,6 +50,8 @@ pub(crate) struct Shared<S: StateMachine> {
     pub mailboxes: Mutex<Vec<Arc<Mailbox<S>>>>,
     pub log: Arc<LogAccess>,
     pub repair: RepairState,
+    /// Why the node has ended, if its error does not show that.
+    pub fault: std::sync::Mutex<Option<crate::rejoin::Fault>>,
     pub witness: WitnessState,
     /// `None` for group 0.
     pub hosting: Option<Hosting>,
@@ -98,6 +100,7 @@ impl<S: StateMachine> Shared<S> {
             mailboxes: Mutex::default(),
             log: Arc::default(),
             repair: RepairState::default(),
+            fault: Default::default(),
             witness: WitnessState::default(),
             hosting,
         })

@@ -1,93 +1,127 @@
-//! Runs a node, and starts it again under a new ID whenever it has lost its data.
+//! The one loop that starts a member, watches it, and starts it again.
 
-use std::io;
-use std::net::TcpListener;
+use std::pin::pin;
 use std::sync::Arc;
 
-use quorate_base::{Disk, StateMachine};
+use quorate_base::StateMachine;
 
-use super::{Admission, Rejoin, RejoinError};
-use crate::builder::Builder;
-use crate::error::StartError;
+use super::{Cause, Exit, Fault, Rejoin};
+use crate::config::Config;
+use crate::error::{Fatal, StartError};
 use crate::group::handle::Handle;
-use crate::host::peer::dead_after;
 use crate::host::transport::Transport;
+use crate::join::Joined;
+
+/// A node and whatever a program runs around it, for [`Rejoin::supervise`]. For each start, the methods are called in
+/// the order of their declaration.
+pub trait Service {
+    /// The node's state machine.
+    type Machine: StateMachine;
+
+    /// The member as its settings describe it.
+    ///
+    /// # Errors
+    /// If they are invalid.
+    fn config(&mut self) -> Result<Config, StartError>;
+
+    /// A transport to the peers. If it `listens`, at the member's peer addresses, it is dropped before the node starts.
+    fn transport(&mut self, listens: bool) -> impl Future<Output = Result<Arc<dyn Transport>, StartError>>;
+
+    /// Awaits the admission of an automatic member, which may take long. A server answers health checks meanwhile.
+    fn wait<T>(&mut self, admission: impl Future<Output = T>) -> impl Future<Output = Result<T, StartError>> {
+        async { Ok(admission.await) }
+    }
+
+    /// The program's own objection to the start of an admitted member, which ends the supervision.
+    fn objection(&mut self, _joined: Option<&Joined>) -> impl Future<Output = Option<String>> {
+        async { None }
+    }
+
+    /// Starts the node as the member that has `joined`, or else as the owner of its directory or as an initial member.
+    fn start(
+        &mut self,
+        joined: Option<Joined>,
+    ) -> impl Future<Output = Result<Handle<Self::Machine>, StartError>>;
+
+    /// Completes when the node has ended, and its directory and addresses are free. It may be canceled.
+    fn ended(&mut self) -> impl Future<Output = Result<(), Fatal>>;
+
+    /// Shuts the node down, and frees its directory and addresses. It is called after `ended` was canceled.
+    fn shutdown(&mut self) -> impl Future<Output = Result<(), Fatal>>;
+}
 
 impl Rejoin {
-    /// Runs a member until it is [shut down](Handle::shutdown) or cannot come back.
-    ///
-    /// `builder` describes it as an initial member, and is called before each start. The ID in the data directory
-    /// takes precedence. For a member that is added later, list it with at least one running member, and set
-    /// [`Config::join`](crate::Config::join). `open` opens the state machine, as for [`Builder::start`].
-    /// `started` gets the handle of each start; the earlier handles then fail every request.
+    /// Runs a member until `stop` completes, its node is [shut down](Handle::shutdown), or it cannot come back.
     ///
     /// # Errors
     /// If the node fails for another reason than the loss of its data, or the cluster gives it no new ID.
-    pub async fn run<S: StateMachine>(
+    pub async fn supervise(
         mut self,
-        mut builder: impl FnMut() -> Builder,
-        mut open: impl FnMut(Arc<dyn Disk>) -> io::Result<S>,
-        mut started: impl FnMut(Handle<S>),
-    ) -> Result<(), RejoinError> {
+        mut service: impl Service,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), Box<Exit>> {
+        let mut stop = pin!(stop);
         loop {
-            let mut builder = builder();
-            if builder.resources.disk.is_some() {
-                let why =
-                    "rejoining moves files in the data directory, so it cannot be used with `Builder::disk`";
-                return Err(StartError::Config(why.into()).into());
-            }
-            let listening = builder.peer_transport(builder.listeners()?).await?;
-            let admission = self.admit(&builder.config, listening).await?;
-            let config = &mut builder.config;
-            // With a token, the directory decides which member this is.
-            config.token.get_or_insert(format!("{:x}", config.cluster));
-            if let Admission::Joined(joined) = admission {
-                (config.cluster, config.id) = (joined.cluster, joined.id);
-                (config.members, config.join) = (joined.members, true);
-            }
-            let dialing = builder.peer_transport(Vec::new()).await?;
-            let (node, mut running) = match builder.start(&mut open).await {
-                Ok(started) => started,
-                Err(error) if self.start_failed(&error) => continue,
-                Err(error) => return Err(error.into()),
+            let joined = tokio::select! {
+                biased;
+                joined = self.admit_service(&mut service) => joined?,
+                () = &mut stop => return Ok(()),
             };
-            started(node.clone());
+            let peers = service
+                .transport(false)
+                .await
+                .map_err(|error| self.cannot_start(error))?;
+            // A start is never canceled, since its work on the directory would continue.
+            let node = match service.start(joined).await {
+                Ok(node) => node,
+                Err(error) if self.start_failed(&error) => continue,
+                Err(error) => return Err(self.cannot_start(error)),
+            };
             let mut had_leader = false;
-            quorate_env::select! {
-                ended = &mut running => match ended {
-                    Ok(()) => return Ok(()),
-                    Err(fatal) if self.ended(&fatal, node.status(), had_leader) => {}
-                    Err(fatal) => return Err(fatal.into()),
-                },
-                () = self.watch(&node, dialing, &mut had_leader) => {
-                    node.shutdown().await;
-                    running.await?;
+            let (ended, is_superseded) = tokio::select! {
+                biased;
+                ended = service.ended() => (ended, false),
+                () = &mut stop => {
+                    let ended = service.shutdown().await;
+                    return ended.map_err(|fatal| self.stopped(Fault::of_node(&node, &fatal), fatal, &node.status()));
+                }
+                () = self.monitor(&node, peers, &mut had_leader, true) => (service.shutdown().await, true),
+            };
+            match ended {
+                // Whatever has failed during the shutdown, the next admission must record this.
+                _ if is_superseded => {}
+                Ok(()) => return Ok(()),
+                Err(fatal) => {
+                    let (fault, status) = (Fault::of_node(&node, &fatal), node.status());
+                    if !self.retries(&fault, &status, had_leader) {
+                        return Err(self.stopped(fault, fatal, &status));
+                    }
                 }
             }
         }
     }
-}
 
-impl Builder {
-    /// Sockets that listen where the node will.
-    #[allow(clippy::disallowed_methods, reason = "a simulation binds no socket")]
-    fn listeners(&self) -> Result<Vec<TcpListener>, StartError> {
-        let listeners: io::Result<_> = match &self.resources.listeners[..] {
-            [] => self.config.listen_peers.iter().map(TcpListener::bind).collect(),
-            bound => bound.iter().map(TcpListener::try_clone).collect(),
+    async fn admit_service(&mut self, service: &mut impl Service) -> Result<Option<Joined>, Box<Exit>> {
+        let waits = self.is_automatic();
+        let config = service.config().map_err(|error| self.cannot_start(error))?;
+        let transport = service
+            .transport(waits)
+            .await
+            .map_err(|error| self.cannot_start(error))?;
+        let admission = Box::pin(self.admission(&config, transport));
+        let admitted = if waits {
+            service.wait(admission).await
+        } else {
+            Ok(admission.await)
         };
-        listeners.map_err(StartError::io("listen for peers"))
-    }
-
-    /// A transport like the node's, which accepts on these sockets.
-    async fn peer_transport(&self, listeners: Vec<TcpListener>) -> Result<Arc<dyn Transport>, StartError> {
-        if let Some(transport) = &self.config.transport {
-            return Ok(transport.clone());
+        let joined = admitted.map_err(|error| self.cannot_start(error))??;
+        match service.objection(joined.as_ref()).await {
+            Some(why) => Err(self.exit(
+                Fault::new(Cause::Failed, &why),
+                StartError::Config(why).into(),
+                true,
+            )),
+            None => Ok(joined),
         }
-        #[cfg(feature = "tls")]
-        if let Some(options) = self.tls.clone() {
-            return crate::start::secure(options, &self.config).await?(listeners, dead_after(&self.config));
-        }
-        crate::start::plain(listeners, dead_after(&self.config))
     }
 }

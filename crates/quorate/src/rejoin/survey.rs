@@ -17,6 +17,8 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 /// The most addresses that are asked.
 pub(super) const MAX_CONTACTS: usize = 256;
 
+type Test<'a> = &'a (dyn Fn(&View) -> bool + Sync);
+
 /// The peer addresses of the other members.
 pub(super) struct Contacts {
     own: Vec<String>,
@@ -60,9 +62,14 @@ impl Contacts {
         !is_own && self.others.len() < MAX_CONTACTS && self.others.insert(address)
     }
 
-    /// Asks all contacts, and all members that they name. The reply of the leader of `cluster`, or
-    /// without one of any leader, ends the survey.
-    pub async fn survey(&mut self, transport: &Arc<dyn Transport>, cluster: Option<u64>) -> Survey {
+    /// Asks all contacts, and all members that they name. It keeps a member's reply only if it `heeds` it, and
+    /// returns early after one that `ends` it.
+    pub async fn survey(
+        &mut self,
+        transport: &Arc<dyn Transport>,
+        heeds: Test<'_>,
+        ends: Test<'_>,
+    ) -> Survey {
         let own = self.own.clone();
         let question = |address: String| {
             let (transport, own) = (transport.clone(), own.clone());
@@ -79,9 +86,13 @@ impl Contacts {
                 }
                 Err(error) => std::panic::resume_unwind(error.into_panic()),
             };
-            let is_awaited =
-                |view: &View| view.leads && cluster.is_none_or(|cluster| cluster == view.cluster);
-            let leads = reply.view().is_some_and(is_awaited);
+            if reply.view().is_some_and(|view| !heeds(view)) {
+                survey
+                    .failures
+                    .push((address, "it still runs the former cluster".into()));
+                continue;
+            }
+            let is_last = reply.view().is_some_and(ends);
             let named = reply.view().map(|view| Membership::of(&view.config).members);
             for member in named.unwrap_or_default().into_values() {
                 for address in member.addresses {
@@ -92,7 +103,7 @@ impl Contacts {
             }
             survey.addresses.push(address);
             survey.replies.push(reply);
-            if leads {
+            if is_last {
                 return survey;
             }
         }
@@ -104,6 +115,26 @@ impl Contacts {
             .extend(silent.into_iter().map(|at| (at, "no response".to_owned())));
         survey
     }
+}
+
+/// Whether a member that `is_sought` runs at one of exactly these addresses. `own` are the asker's.
+pub(super) async fn finds(
+    transport: &Arc<dyn Transport>,
+    addresses: Vec<String>,
+    own: &[String],
+    is_sought: Test<'_>,
+) -> bool {
+    let (mut asking, deadline) = (JoinSet::new(), Instant::now() + TIMEOUT);
+    for address in addresses {
+        let (transport, own) = (transport.clone(), own.to_vec());
+        asking.spawn(async move { ask(&*transport, &address, Question::Survey, own).await });
+    }
+    while let Ok(Some(asked)) = timeout_at(deadline, asking.join_next()).await {
+        if matches!(asked, Ok(Ok(Reply::Member(view))) if is_sought(&view)) {
+            return true;
+        }
+    }
+    false
 }
 
 /// Tells the initial members that wait that all were empty. Without this, the last of them would find a running

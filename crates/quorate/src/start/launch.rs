@@ -1,12 +1,11 @@
 //! The second half of a start: connections, threads and the driver of group 0. It also ends them all, in order,
 //! when that driver has ended.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use quorate_base::{Damage, DamageKind, StateMachine, without_remedy};
+use quorate_base::{Damage, DamageKind, StateMachine};
 use quorate_env::JoinSet;
 use quorate_node::Node;
 use quorate_node::event::MachineOp;
@@ -31,6 +30,7 @@ use crate::host::flusher::Flusher;
 use crate::host::peer::{KnownPeersFile, Links, Network, Runtimes, Setup};
 use crate::host::work::{Report, Reports, panic_text};
 use crate::opened::Opened;
+use crate::rejoin::{Cause, Fault};
 
 /// What the other groups of a host add to group 0.
 #[derive(Default)]
@@ -70,8 +70,7 @@ impl Site {
     ) -> Result<Launched, StartError> {
         let incarnation = opened.myself.info.incarnation;
         let reports = extension.intercept.unwrap_or_else(|| shared.reports());
-        let data_is_lost = Arc::new(AtomicBool::new(false));
-        let watch = self.watch_directory(shared.clone(), data_is_lost.clone())?;
+        let watch = self.watch_directory(shared.clone())?;
         let transport_released;
         (self.transport, transport_released) = watched_transport::watch(self.transport);
         let Assembled {
@@ -107,10 +106,21 @@ impl Site {
             // This logs the result at once, since the rest may take long.
             let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
             drop(watch);
-            if let Some(loss) = loss_behind(&result, watched, shutdown_timeout).await {
-                tracing::error!(fatal = %without_remedy(&loss.to_string()), "the failure was caused by lost data");
-                data_is_lost.store(true, Ordering::Release);
-                result = Err(loss);
+            if let Some(lost) = loss_behind(&result, watched, shutdown_timeout).await {
+                let fatal = data_loss(&ending.0, &lost);
+                tracing::error!(%fatal, "the failure was caused by lost data");
+                result = Err(fatal);
+            }
+            let mut refusal = None;
+            if let Err(Fatal::Refused(why)) = &mut result {
+                // The node records its own findings, so any other refusal is a peer's.
+                let own = ending
+                    .0
+                    .fault()
+                    .filter(|fault| fault.cause != Cause::DamagedState);
+                let fault = refusal.insert(own.unwrap_or_else(|| Fault::new(Cause::Rejected, &why)));
+                *why = fault.explain();
+                ending.0.record_fault(fault.clone());
             }
             let released = async {
                 // The driver's end has closed the threads' queues. The threads finish their work and release the
@@ -125,12 +135,12 @@ impl Site {
                     "the disk or the state machine is stalled: the data directory stays locked until this process exits"
                 );
                 result = result.and(Err(Fatal::DiskHangs));
-            } else if let Err(Fatal::Refused(why)) = &result
+            } else if let Some(fault) = refusal
             // A directory that was only moved is intact, and may be started again.
-            && !data_is_lost.load(Ordering::Acquire)
+            && fault.cause != Cause::FilesLost
             // The node ends either way. Without the record it may start again, and is refused again. Only
             // after very many such starts do the peers no longer recognise it.
-            && let Err(error) = refused::note(&*refusal_disk, incarnation, why)
+            && let Err(error) = refused::note(&*refusal_disk, incarnation, &fault.evidence)
             {
                 tracing::error!(%error, "cannot record that this data directory was rejected");
             }
@@ -157,21 +167,16 @@ impl Site {
 
     /// Ends the node when its data is gone. The error is one after which supervisors do not restart a node,
     /// because a single node would come back as an empty cluster.
-    fn watch_directory<S: StateMachine>(
-        &self,
-        shared: Arc<Shared<S>>,
-        is_lost: Arc<AtomicBool>,
-    ) -> Result<Option<Watch>, StartError> {
+    fn watch_directory<S: StateMachine>(&self, shared: Arc<Shared<S>>) -> Result<Option<Watch>, StartError> {
         let watch = self.watched.clone().map(|disk| {
-            let (reports, metrics) = (shared.reports(), shared.metrics.clone());
+            let (node, metrics) = (shared.clone(), shared.metrics.clone());
             let repaired = move || metrics.repairs_completed.get();
             let repair = move |lost: &Path| {
                 let why = format!("{} was deleted, moved or replaced", lost.display());
                 shared.try_repair(Damage::new(DamageKind::Missing, why))
             };
             disk.watch(repair, repaired, move |lost| {
-                is_lost.store(true, Ordering::Release);
-                reports(Report::Failed(data_loss(&lost)));
+                node.reports()(Report::Failed(data_loss(&node, &lost)));
             })
         });
         let failed = StartError::io("start the thread that watches the data directory");
@@ -293,18 +298,18 @@ fn driver_result(driver: Result<Result<(), Fatal>, JoinError>) -> Result<(), Fat
     };
     match &result {
         Ok(()) => tracing::info!("stopped"),
-        // The application gets the whole error, and knows whether the member rejoins.
-        Err(fatal) => tracing::error!(fatal = %without_remedy(&fatal.to_string()), "stopped"),
+        // Remedies are added later, since the member may not need an operator.
+        Err(fatal) => tracing::error!(%fatal, "stopped"),
     }
     result
 }
 
-fn data_loss(lost: &Path) -> Fatal {
-    Fatal::Refused(format!(
-        "{} was deleted, moved or replaced while the node was running. Put it back, replace this member, or \
-         restore a backup",
+fn data_loss<S: StateMachine>(node: &Shared<S>, lost: &Path) -> Fatal {
+    let why = format!(
+        "{} was deleted, moved or replaced while the node was running",
         lost.display()
-    ))
+    );
+    node.refuse(Cause::FilesLost, why)
 }
 
 /// The loss of data that explains a disk error. A write can fail before the watch's next check.
@@ -312,7 +317,7 @@ async fn loss_behind(
     result: &Result<(), Fatal>,
     disk: Option<Arc<WatchedDisk>>,
     limit: Duration,
-) -> Option<Fatal> {
+) -> Option<PathBuf> {
     let (
         Err(Fatal::Log(_) | Fatal::Stage(_) | Fatal::Peers(_) | Fatal::Machine(_) | Fatal::Node(_)),
         Some(disk),
@@ -322,5 +327,5 @@ async fn loss_behind(
     };
     // The disk may be stalled.
     let check = tokio::time::timeout(limit, quorate_env::spawn_blocking(move || disk.find_loss()));
-    check.await.ok()?.ok()?.as_deref().map(data_loss)
+    check.await.ok()?.ok()?
 }

@@ -10,6 +10,7 @@ use quorate_node::repair::RepairEvent;
 
 use super::{Attachment, Driver};
 use crate::error::Fatal;
+use crate::rejoin::Cause;
 
 impl<S: StateMachine> Driver<S> {
     /// The flusher also restores snapshots, so it writes the record of a copy before the copy itself.
@@ -38,7 +39,7 @@ impl<S: StateMachine> Driver<S> {
         self.repairing
             .contradiction
             .take()
-            .map_or(Ok(()), |why| Err(Fatal::Refused(why)))
+            .map_or(Ok(()), |why| Err(self.shared.refuse(Cause::Contradicted, why)))
     }
 
     pub(super) fn publish_history(&mut self, history: History, status: HistoryStatus) {

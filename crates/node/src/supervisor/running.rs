@@ -1,0 +1,87 @@
+//! What a running member concludes from the replies of peers that it has no Raft connection to.
+
+use quorate_base::{LogId, NodeId};
+
+use super::Cause;
+use crate::history::Relation;
+use crate::rejoin::{Applicant, Outage, Reply, View, hash};
+
+/// The ID that a recovered cluster lists among its removed members, as the proof that it succeeds the cluster with this
+/// ID and history ID. Clusters with the same settings share the former, so that alone must not stop one. Later
+/// recoveries inherit the list.
+pub fn successor_mark(cluster: u64, history: Option<u64>) -> NodeId {
+    NodeId(hash([cluster, history.unwrap_or(0)]))
+}
+
+/// A member whose node runs.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Running {
+    /// What it tells its peers, without its history.
+    pub view: View,
+    /// Its history ID.
+    pub history: Option<u64>,
+    /// The members whose handshakes have shown a conflicting history.
+    pub conflicts: Vec<(NodeId, Relation)>,
+    /// Its peer addresses.
+    pub addresses: Vec<String>,
+    /// The feature level of its release.
+    pub features: u32,
+}
+
+impl Running {
+    /// Whether the process at a member's registered address belongs to this cluster's successor. This member must then
+    /// stop, even if it has a leader. A copy that was recovered elsewhere has no such address.
+    pub fn is_succeeded_by(&self, other: &View) -> bool {
+        let mark = successor_mark(self.view.cluster, self.history);
+        other.cluster != self.view.cluster && other.config.removed.contains(&mark)
+    }
+
+    /// Why this member has no leader. `None` while it waits for its first one, and nothing is wrong.
+    pub fn diagnose(&self, replies: &[Reply]) -> Option<Cause> {
+        let own = &self.view;
+        let applicant = Applicant {
+            cluster: own.cluster,
+            addresses: self.addresses.clone(),
+            ..Applicant::default()
+        };
+        if applicant.is_superseded(replies) {
+            return Some(Cause::Superseded);
+        }
+        let views = || replies.iter().filter_map(Reply::view);
+        let peers = || views().filter(|view| self.conflict_with(view).is_none());
+        if peers().any(|view| view.config.level > self.features) {
+            return Some(Cause::Outdated);
+        }
+        if let Some(leader) = peers().find(|view| view.leads) {
+            let is_listed = leader.config.is_member(own.member);
+            return Some(if is_listed {
+                Cause::NoLeader
+            } else {
+                Cause::NotListed
+            });
+        }
+        if let Some(relation) = views()
+            .filter(|view| view.has_served)
+            .find_map(|view| self.conflict_with(view))
+        {
+            return Some(Cause::OtherHistory(relation));
+        }
+        if own.last == LogId::ZERO || own.config.voters.is_empty() {
+            return views()
+                .any(|view| view.cluster != own.cluster)
+                .then_some(Cause::SettingsDiffer);
+        }
+        let replies = [replies, &[Reply::Member(own.clone())]].concat();
+        Some(Outage::of(&replies).map_or(Cause::NoLeader, Cause::NoQuorum))
+    }
+
+    fn conflict_with(&self, other: &View) -> Option<Relation> {
+        if other.cluster != self.view.cluster {
+            return Some(Relation::Unrelated);
+        }
+        self.conflicts
+            .iter()
+            .find_map(|(id, relation)| (*id == other.member).then_some(*relation))
+    }
+}

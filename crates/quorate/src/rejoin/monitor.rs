@@ -1,0 +1,153 @@
+//! Watches a running node: looks for its cluster's successor, and finds out why it has no leader.
+
+use std::sync::Arc;
+
+use quorate_base::StateMachine;
+use quorate_node::supervisor::Running;
+use quorate_raft::Change;
+use quorate_raft::witness::Witness;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::survey::{self, Contacts};
+use super::{Cause, Rejoin, wording};
+use crate::group::handle::Handle;
+use crate::group::status::Status;
+use crate::host::transport::Transport;
+
+/// A member surveys the others after this many election timeouts without a leader.
+const LEADERLESS: u32 = 3;
+
+impl Rejoin {
+    /// Completes when the node must be shut down because its cluster has a successor, if it `may_stop`.
+    pub(super) async fn monitor<S: StateMachine>(
+        &mut self,
+        node: &Handle<S>,
+        transport: Arc<dyn Transport>,
+        had_leader: &mut bool,
+        may_stop: bool,
+    ) {
+        let features = self.features;
+        let is_proven = tokio::select! {
+            biased;
+            () = meet_successor(node, &transport, features), if may_stop => true,
+            () = self.diagnose(node, &transport, had_leader) => false,
+        };
+        let status = node.status();
+        // Without a proof, the member may return to its cluster if that gets a leader again.
+        if is_proven {
+            let fault = wording::describe(Cause::Superseded, &status.membership.members);
+            tracing::warn!("stopping: {}", fault.evidence);
+            self.loss = Some(fault);
+        }
+        self.last_run = Some(status);
+    }
+
+    /// Reports why the node has no leader. Completes if another cluster expects it, and the policy is automatic.
+    async fn diagnose<S: StateMachine>(
+        &mut self,
+        node: &Handle<S>,
+        transport: &Arc<dyn Transport>,
+        had_leader: &mut bool,
+    ) {
+        let (mut status, patience) = (node.subscribe(), node.shared().election * LEADERLESS);
+        loop {
+            // The leader also talks to a member that it has just removed.
+            let is_listed = |now: &Status| now.membership.members.contains_key(&now.id);
+            let led = status.wait_for(|now| reaches_leader(now) && is_listed(now));
+            if timeout(patience, led).await.is_ok() {
+                *had_leader = true;
+                self.reporter.reset();
+                let _ = status.wait_for(|now| !reaches_leader(now)).await;
+                continue;
+            }
+            let (own, membership) = (running(node, self.features), node.status().membership);
+            let mut contacts = Contacts::new(&own.addresses);
+            contacts.extend(
+                membership
+                    .members
+                    .values()
+                    .flat_map(|member| member.addresses.clone()),
+            );
+            let survey = contacts
+                .survey(transport, &|_| true, &|view| {
+                    view.leads && view.cluster == own.view.cluster
+                })
+                .await;
+            match own
+                .diagnose(&survey.replies)
+                .filter(|_| !reaches_leader(&node.status()))
+            {
+                Some(Cause::Superseded) if self.is_automatic() => return,
+                Some(cause) => self.reporter.report(
+                    &wording::describe(cause, &membership.members),
+                    self.is_automatic(),
+                ),
+                None => self.reporter.reset(),
+            }
+        }
+    }
+}
+
+/// Completes when the cluster's successor answers at the address of a member. It accepts no Raft connection from this
+/// cluster, so only the members without one are asked.
+async fn meet_successor<S: StateMachine>(node: &Handle<S>, transport: &Arc<dyn Transport>, features: u32) {
+    let election = node.shared().election;
+    sleep(election / 4).await;
+    loop {
+        let (now, began) = (node.status(), Instant::now());
+        let absent = now.peers.iter().filter(|(_, peer)| !peer.connected);
+        let addresses = absent
+            .filter_map(|(id, _)| now.membership.members.get(id))
+            .flat_map(|it| it.addresses.clone());
+        let addresses = Vec::from_iter(addresses);
+        if !addresses.is_empty() {
+            let own = running(node, features);
+            if survey::finds(transport, addresses, &own.addresses, &|view| {
+                own.is_succeeded_by(view)
+            })
+            .await
+            {
+                return;
+            }
+        }
+        sleep(election.saturating_sub(began.elapsed())).await;
+    }
+}
+
+fn running<S: StateMachine>(node: &Handle<S>, features: u32) -> Running {
+    let (now, repairs, mut own) = (node.status(), node.repair_status(), Running::default());
+    let view = &mut own.view;
+    (view.cluster, view.member, view.last) = (now.cluster, now.id, now.last_log);
+    (view.config, view.has_served) = (config_with_witness(node, &now), true);
+    view.is_damaged = repairs.current.is_some();
+    (own.history, own.features) = (repairs.history.id, features);
+    own.conflicts = repairs.history.conflicts.into_iter().collect();
+    own.addresses = now
+        .membership
+        .members
+        .get(&now.id)
+        .map(|it| it.addresses.clone())
+        .unwrap_or_default();
+    own
+}
+
+/// The public membership lacks the witness. Any identity stands for its vote.
+fn config_with_witness<S: StateMachine>(node: &Handle<S>, status: &Status) -> quorate_raft::Membership {
+    let (config, witness) = (
+        status.membership.to_config(),
+        Witness {
+            location: "",
+            id: Some(1),
+        },
+    );
+    let with_witness = node
+        .witness()
+        .and_then(|_| config.after(&[Change::witness(Some(witness))]).ok());
+    with_witness.unwrap_or(config)
+}
+
+/// A learner never campaigns, so it remembers its last leader for as long as no other appears.
+fn reaches_leader(status: &Status) -> bool {
+    let is_connected = |id| status.peers.get(&id).is_none_or(|peer| peer.connected);
+    status.leader.is_some_and(is_connected)
+}

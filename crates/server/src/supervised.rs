@@ -1,0 +1,162 @@
+//! Runs a server under a [`Rejoin`] policy, which starts it again whenever it needs a new ID.
+
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate::rejoin::{Exit, Rejoin, Service};
+use quorate::{Config, Fatal, Handle, Joined, StartError, TcpTransport, Transport};
+use quorate_backup::{NodeConfigSource, member_policy};
+use quorate_replica::KvMachine;
+
+use crate::{Member, ServeError, Server, ServerConfig, ServerOptions, Waiting, listen, peer_url, start_with};
+
+/// Most starts are admitted sooner, and then never open the client ports without a node behind them.
+const PROBES_AFTER: Duration = Duration::from_millis(500);
+
+/// What a program does beside a [supervised](supervise) server. `()` does nothing.
+pub trait Hooks {
+    /// Runs while the member waits for its place in the cluster.
+    fn waiting(&mut self) -> impl Future<Output = Infallible> {
+        std::future::pending()
+    }
+
+    /// Runs before each start. See [`Service::objection`].
+    fn objection(&mut self, _joined: Option<&Joined>) -> impl Future<Output = Option<String>> {
+        async { None }
+    }
+
+    /// Runs from each start until that node ends.
+    fn serving(&mut self, _node: Handle<KvMachine>) -> impl Future<Output = Infallible> {
+        std::future::pending()
+    }
+}
+
+impl Hooks for () {}
+
+/// Serves until `shutdown` completes or the member cannot come back, as `quorate serve` does. `config` describes an
+/// initial member, or with [`join`](ServerConfig::join) one that is added later. The ID in the data directory takes
+/// precedence.
+///
+/// # Errors
+/// As [`Rejoin::supervise`].
+pub async fn supervise(
+    config: ServerConfig,
+    options: ServerOptions,
+    policy: Rejoin,
+    hooks: impl Hooks,
+    shutdown: impl Future<Output = ()>,
+) -> Result<(), Box<Exit>> {
+    member_policy(policy)
+        .supervise(
+            Supervised {
+                config,
+                options,
+                hooks,
+                server: None,
+            },
+            shutdown,
+        )
+        .await
+}
+
+struct Supervised<H> {
+    config: ServerConfig,
+    options: ServerOptions,
+    hooks: H,
+    server: Option<Server>,
+}
+
+fn start_error(error: ServeError) -> StartError {
+    match error {
+        ServeError::Listen { address, source } => StartError::Io {
+            what: format!("listen for clients on {address}"),
+            source,
+        },
+        ServeError::Node(error) => error,
+    }
+}
+
+impl<H: Hooks> Service for Supervised<H> {
+    type Machine = KvMachine;
+
+    fn config(&mut self) -> Result<Config, StartError> {
+        Ok(self.config.node_config())
+    }
+
+    async fn transport(&mut self, listens: bool) -> Result<Arc<dyn Transport>, StartError> {
+        if let Some(transport) = &self.config.transport {
+            return Ok(transport.clone());
+        }
+        let failed = |what: String| move |source| StartError::Io { what, source };
+        let addresses = self.config.listen_peers.iter().filter(|_| listens);
+        let listeners = addresses.map(|at| listen(*at).map_err(failed(format!("listen for peers on {at}"))));
+        let transport = TcpTransport::new(
+            listeners.collect::<Result<_, _>>()?,
+            (self.config.election * 3).max(Duration::from_secs(3)),
+        );
+        Ok(Arc::new(transport.map_err(failed("listen for peers".into()))?))
+    }
+
+    async fn wait<T>(&mut self, admission: impl Future<Output = T>) -> Result<T, StartError> {
+        let mut admission = pin!(admission);
+        if let Ok(admitted) = tokio::time::timeout(PROBES_AFTER, &mut admission).await {
+            return Ok(admitted);
+        }
+        let probes = Waiting::start(&self.config).map_err(start_error)?;
+        let admitted = tokio::select! {
+            admitted = admission => admitted,
+            never = self.hooks.waiting() => match never {},
+        };
+        probes.close().await;
+        Ok(admitted)
+    }
+
+    async fn objection(&mut self, joined: Option<&Joined>) -> Option<String> {
+        self.hooks.objection(joined).await
+    }
+
+    async fn start(&mut self, joined: Option<Joined>) -> Result<Handle<KvMachine>, StartError> {
+        let mut config = self.config.clone();
+        // With a token, the directory decides which member this is.
+        config.token.get_or_insert(format!("{:x}", config.cluster));
+        config.join = joined.is_some();
+        if let Some(joined) = joined {
+            let members = joined.members.into_iter().map(|(id, member)| {
+                let peer_urls = member.addresses.iter().map(|at| peer_url(at)).collect();
+                (
+                    id,
+                    Member {
+                        name: member.name,
+                        peer_urls,
+                    },
+                )
+            });
+            (config.id, config.cluster, config.members) = (joined.id, joined.cluster, members.collect());
+        }
+        let server = start_with(config, self.options.clone())
+            .await
+            .map_err(start_error)?;
+        Ok(self.server.insert(server).node().clone())
+    }
+
+    async fn ended(&mut self) -> Result<(), Fatal> {
+        let server = self.server.as_mut().expect("the server has started");
+        let node = server.node().clone();
+        let ended = tokio::select! {
+            ended = server.ended() => ended,
+            never = self.hooks.serving(node) => match never {},
+        };
+        self.server = None;
+        ended
+    }
+
+    async fn shutdown(&mut self) -> Result<(), Fatal> {
+        self.server
+            .take()
+            .expect("the server has started")
+            .shutdown()
+            .await
+    }
+}
