@@ -7,6 +7,7 @@
 //! | [`http`], `grpc`, `transfer` | The two transports, and their share of the memory budget |
 //! | [`pages`] | The web console's files, which are in `web/` |
 //! | [`decode`] | Describes Kubernetes objects and compressed values |
+//! | `endpoints` | Whether two endpoints belong to one cluster |
 //! | `peers` | Questions to the other members |
 //! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `repairs`, `upgrade`, `doctor` | The calls |
 //! | [`Environment`] | What only the server process knows |
@@ -17,6 +18,8 @@ mod calls;
 mod cluster;
 pub mod decode;
 mod doctor;
+#[doc(hidden)]
+pub mod endpoints;
 mod environment;
 mod error;
 mod events;

@@ -7,6 +7,7 @@ use std::cmp::Reverse;
 use std::path::PathBuf;
 
 use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
+use quorate_console::endpoints;
 
 use super::{call, print_json, wants_json};
 use crate::args::ClientArgs;
@@ -90,11 +91,7 @@ fn add_comparison(diagnosis: &mut Diagnosis, Comparison { differences, silent }:
         });
     };
     for difference in &differences {
-        let fix = "The other checks cover only the first endpoint that responded. If these should be one cluster, \
-                   check that each member has its own volume mounted. Otherwise choose the cluster to keep. \
-                   Stop the members of the others, inspect their data with `quorate diff`, \
-                   move it away, and add them with `quorate member add`.";
-        add(Severity::Critical, format!("{difference}."), Some(fix));
+        add(Severity::Critical, format!("{difference}."), Some(endpoints::FIX));
     }
     if !silent.is_empty() {
         let message = format!("Not compared with the other endpoints: {}.", silent.join(", "));
