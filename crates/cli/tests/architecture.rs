@@ -106,6 +106,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-admin",
             "quorate-backup",
             "quorate-base",
+            "quorate-env",
             "quorate-kv",
             "quorate-replica",
         ],
@@ -180,7 +181,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "quorate",
             "quorate-admin",
+            "quorate-backup",
             "quorate-base",
+            "quorate-console",
             "quorate-env",
             "quorate-kv",
             "quorate-node",

@@ -1,6 +1,8 @@
 //! The calls about members: one member's report, the reports of all, and the leadership transfer. [`health`]
 //! draws the conclusions from the reports.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 pub(crate) mod health;
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};

@@ -2,6 +2,8 @@
 //! [`Check`]. `docs/reference/diagnostics.md` lists the thresholds. Every alert rule and every condition on the
 //! troubleshooting page needs a check, which the tests in `conditions` enforce.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 mod clients;
 #[cfg(test)]
 mod conditions;
@@ -21,17 +23,52 @@ mod vitals;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use quorate::Remedy;
 use quorate_admin::Id;
 use quorate_admin::cluster::{Cluster, ClusterRequest, Member};
 use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
 use quorate_admin::upgrade::{Upgrade, UpgradeRequest};
+use quorate_admin::wire::Failure;
 use quorate_admin::witness::{Witness, WitnessRequest};
+use quorate_replica::{Caller, Reporter};
 
 use crate::cluster::health::{names, reports};
-use crate::{Context, Error};
+use crate::{Console, Context, Error};
 use history::History;
 use vitals::Vitals;
 pub(crate) use vitals::VitalsQuestion;
+
+/// A remedy, and the member that the finding names for it: by its name, or by its ID if it has none.
+pub type Step = (Remedy, Option<String>);
+
+/// A finding, with the remedies that its fix describes.
+#[derive(Clone, Debug)]
+pub struct Advice {
+    /// What the operator reads.
+    pub finding: Finding,
+    /// The more drastic ones apply only if the others do not help. A remedy that depends on what a member has logged
+    /// is left to that member.
+    pub remedies: Vec<Step>,
+}
+
+/// A [`Diagnosis`], with the values that its texts describe.
+#[derive(Clone, Debug)]
+pub struct Examination {
+    /// The findings, most severe first.
+    pub advice: Vec<Advice>,
+    /// The cluster still takes writes if any this many members fail now.
+    pub tolerated_failures: usize,
+}
+
+impl From<Examination> for Diagnosis {
+    fn from(examination: Examination) -> Diagnosis {
+        let findings = Vec::from_iter(examination.advice.into_iter().map(|it| it.finding));
+        Diagnosis {
+            severity: findings.first().map_or(Severity::Ok, |worst| worst.severity),
+            findings,
+        }
+    }
+}
 
 /// What the checks judge.
 struct Evidence {
@@ -104,6 +141,26 @@ const CHECKS: &[(&str, Rule)] = &[
 ];
 
 pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis, Error> {
+    Ok(diagnose(&gather(ctx).await?).into())
+}
+
+impl Console {
+    /// Runs `doctor` without a transport.
+    ///
+    /// # Errors
+    /// If the caller is not `root`, or this member lacks the state to decide that.
+    #[doc(hidden)]
+    pub async fn examine(self, caller: Caller) -> Result<Examination, Failure> {
+        let ctx = Context {
+            console: self,
+            caller,
+            progress: Reporter::default(),
+        };
+        Ok(diagnose(&gather(&ctx).await?))
+    }
+}
+
+async fn gather(ctx: &Context) -> Result<Evidence, Error> {
     let root = ctx.root().await?;
     let (cluster, vitals, upgrade, witness) = tokio::join!(
         crate::cluster::cluster(ctx, ClusterRequest {}),
@@ -117,7 +174,7 @@ pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis,
     let own = vitals.get(&cluster.responder);
     let is_intact = own.is_some_and(|own| own.corrupt_block == Some(false));
     let history = history::measure(ctx, &root, &cluster, is_intact).await;
-    Ok(diagnose(&Evidence {
+    Ok(Evidence {
         cluster,
         vitals,
         history,
@@ -126,10 +183,10 @@ pub(crate) async fn doctor(ctx: &Context, _: DoctorRequest) -> Result<Diagnosis,
         is_auth_enabled: crate::session::session(ctx, Default::default())
             .await?
             .auth_enabled,
-    }))
+    })
 }
 
-fn diagnose(evidence: &Evidence) -> Diagnosis {
+fn diagnose(evidence: &Evidence) -> Examination {
     let cluster = &evidence.cluster;
     let mut findings = Vec::new();
     for &(name, rule) in CHECKS {
@@ -152,29 +209,42 @@ fn diagnose(evidence: &Evidence) -> Diagnosis {
         }
         findings.append(&mut check.findings);
     }
-    findings.sort_by_key(|finding| Reverse(finding.severity));
-    Diagnosis {
-        severity: findings.first().map_or(Severity::Ok, |worst| worst.severity),
-        findings,
+    findings.sort_by_key(|it| Reverse(it.finding.severity));
+    Examination {
+        advice: findings,
+        tolerated_failures: consensus::tolerance(evidence).max(0).cast_unsigned(),
     }
 }
 
 /// The findings of one check.
 struct Check {
     name: &'static str,
-    findings: Vec<Finding>,
+    findings: Vec<Advice>,
     /// The names of the members about which the check knows nothing.
     unchecked: Option<String>,
 }
 
 impl Check {
     fn add(&mut self, severity: Severity, message: impl Into<String>, fix: impl Into<String>) {
-        self.findings.push(Finding {
+        self.advise(severity, message, fix, []);
+    }
+
+    /// Adds a finding whose fix describes these remedies.
+    fn advise(
+        &mut self,
+        severity: Severity,
+        message: impl Into<String>,
+        fix: impl Into<String>,
+        remedies: impl IntoIterator<Item = Step>,
+    ) {
+        let finding = Finding {
             check: self.name.to_owned(),
             severity,
             message: message.into(),
             fix: Some(fix.into()),
-        });
+        };
+        let remedies = Vec::from_iter(remedies);
+        self.findings.push(Advice { finding, remedies });
     }
 
     /// Selects a part of each member's vitals. The members that lack it count as unchecked.
@@ -192,19 +262,40 @@ impl Check {
     /// Records that the check has passed, unless it has found something or has not covered every member.
     fn pass(&mut self, message: impl Into<String>) {
         if let Some(unchecked) = &self.unchecked {
-            if self.findings.iter().all(|it| it.severity < Severity::Unknown) {
+            if self
+                .findings
+                .iter()
+                .all(|it| it.finding.severity < Severity::Unknown)
+            {
                 let fix = "Run the command again when all members respond and are upgraded.";
                 self.add(Severity::Unknown, format!("Not checked: {unchecked}."), fix);
             }
         } else if self.findings.is_empty() {
-            self.findings.push(Finding {
+            let finding = Finding {
                 check: self.name.to_owned(),
                 severity: Severity::Ok,
                 message: message.into(),
                 fix: None,
+            };
+            self.findings.push(Advice {
+                finding,
+                remedies: Vec::new(),
             });
         }
     }
+}
+
+/// A remedy for the member with this name.
+pub(crate) fn on(name: &str, remedy: Remedy) -> Step {
+    (remedy, Some(name.to_owned()))
+}
+
+/// These remedies for each member that meets a condition.
+fn on_each(cluster: &Cluster, condition: impl Fn(&Member) -> bool, remedies: &[Remedy]) -> Vec<Step> {
+    let members = cluster.members.iter().filter(|member| condition(member));
+    members
+        .flat_map(|member| remedies.iter().map(|it| on(&member.name, it.clone())))
+        .collect()
 }
 
 /// The severity of a value that is over neither, one or both of its thresholds.

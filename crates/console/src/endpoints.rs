@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate::Remedy;
 use quorate_admin::{Id, Millis};
 
 /// What to do about a [`difference`].
@@ -9,6 +10,8 @@ pub const FIX: &str = "The other checks cover only the first endpoint that respo
                        check that each member has its own volume mounted. Otherwise choose the cluster to keep. \
                        Stop the members of the others, inspect their data with `quorate diff`, \
                        move it away, and add them with `quorate member add`.";
+/// The steps of [`FIX`]. The operator chooses the members.
+pub const REMEDIES: [Remedy; 3] = [Remedy::CheckVolumes, Remedy::MoveAway, Remedy::AddAgain];
 
 /// What one endpoint says about its cluster. etcd, earlier versions and users without the `root` role provide only a
 /// part, and the rest stays empty.

@@ -11,6 +11,8 @@
 //! | `peers` | Questions to the other members |
 //! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `repairs`, `upgrade`, `doctor` | The calls |
 //! | [`Environment`] | What only the server process knows |
+//!
+//! The simulation of members runs `doctor`, so the modules that gather its evidence use `quorate_env`.
 
 mod activity;
 mod backups;
@@ -42,6 +44,8 @@ use std::sync::Arc;
 
 use quorate_replica::{Caller, Replica, Reporter, Root};
 
+#[doc(hidden)]
+pub use doctor::{Advice, Examination, Step};
 pub use environment::{Counts, Environment, OpenFiles};
 use error::Error;
 use handles::Handles;

@@ -1,16 +1,18 @@
 //! Questions to the members of the cluster, over the peer connections. A question is its name, a line break and
 //! its JSON. The member that is asked trusts the sender to have authorized its caller.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::future::{BoxFuture, join_all};
 use quorate_admin::Missing;
 use quorate_base::NodeId;
+use quorate_env::JoinSet;
 use quorate_replica::{MemberInfo, Root};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::JoinSet;
 
 use crate::{Console, Error, activity, cluster, doctor, events, history, leases, repairs, upgrade, witness};
 

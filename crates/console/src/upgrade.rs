@@ -1,5 +1,7 @@
 //! The calls about a rolling upgrade. The leader's view counts, since it is the leader that finalizes.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 use std::collections::BTreeSet;
 
 use quorate_admin::upgrade::{FinalizeRequest, Upgrade, UpgradeRequest, UpgradeState};

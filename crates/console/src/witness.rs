@@ -1,8 +1,11 @@
 //! The calls about the witness, and what follows from the members' views of it.
 
+#![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
+
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use quorate::Remedy::{DeleteWitnessRecord, RecoverOffline, Start};
 use quorate::WitnessProblem;
 use quorate_admin::Id;
 use quorate_admin::doctor::Finding;
@@ -13,6 +16,7 @@ use quorate_base::NodeId;
 use quorate_replica::Root;
 use serde::{Deserialize, Serialize};
 
+use crate::doctor::{Advice, on};
 use crate::peers::Question;
 use crate::{Console, Context, Error};
 
@@ -78,7 +82,8 @@ pub(crate) fn assess(url: Option<String>, voters: usize, mut members: Vec<Witnes
         };
     };
     members.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut findings: Vec<_> = members.iter().flat_map(|view| findings_of(view, at)).collect();
+    let advice = members.iter().flat_map(|view| findings_of(view, at));
+    let mut findings = Vec::from_iter(advice.map(|it| it.finding));
     let is_even = voters.is_multiple_of(2);
     let is_in_use = members.iter().any(|view| !view.copies.is_empty());
     let is_refusing = members.iter().any(|view| !view.outdated_by.is_empty());
@@ -113,8 +118,24 @@ pub(crate) fn assess(url: Option<String>, voters: usize, mut members: Vec<Witnes
     }
 }
 
-fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
+/// The findings of [`assess`], with the remedies that its response has no place for.
+pub(crate) fn advice(witness: &Witness) -> Vec<Advice> {
+    let url = witness.url.as_deref().unwrap_or_default();
+    let mut advice = Vec::from_iter(witness.members.iter().flat_map(|view| findings_of(view, url)));
+    for finding in &witness.findings {
+        if advice.iter().all(|it| it.finding != *finding) {
+            advice.push(Advice {
+                finding: finding.clone(),
+                remedies: Vec::new(),
+            });
+        }
+    }
+    advice
+}
+
+fn findings_of(view: &WitnessView, url: &str) -> Vec<Advice> {
     let (name, mut findings) = (&view.name, Vec::new());
+    let mut add = |finding, remedies| findings.push(Advice { finding, remedies });
     if !view.outdated_by.is_empty() {
         let others = view.outdated_by.join(" and ");
         let (cause, first_step) = if view.outdated_by.contains(name) {
@@ -132,7 +153,8 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
              write (revision {} or a little later), and loses every write that was accepted since.",
             view.revision
         );
-        findings.push(finding(Critical, message, &fix));
+        let remedies = vec![(Start, None), on(name, RecoverOffline)];
+        add(finding(Critical, message, &fix), remedies);
     }
     if !view.copies.is_empty() {
         let copies = if view.copies.len() == 1 {
@@ -145,12 +167,14 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
             view.copies.join(" and ")
         );
         let fix = "Bring the other voters back, and restart nothing else meanwhile. This ends shortly after they have caught up.";
-        findings.push(finding(Critical, message, fix));
+        add(finding(Critical, message, fix), vec![(Start, None)]);
     }
     if let Some(problem) = &view.problem {
         let message = format!("The witness is unreachable or unusable from {name}: {problem}.");
         let is = |kind: WitnessProblem| *problem == kind.to_string();
+        let mut remedies = Vec::new();
         let fix = if is(WitnessProblem::Foreign) {
+            remedies.push((DeleteWitnessRecord, None));
             format!(
                 "Delete {url} if it is from before a recovery or a restore. Otherwise move the witness to another path."
             )
@@ -162,7 +186,7 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Finding> {
                 "Check the store at {url}, and the credentials of {name}. Until then, {name} cannot take over."
             )
         };
-        findings.push(finding(Warning, message, &fix));
+        add(finding(Warning, message, &fix), remedies);
     }
     findings
 }
@@ -226,7 +250,7 @@ mod tests {
         let advice = |cover: &str| {
             let mut view = WitnessView::default();
             (view.name, view.outdated_by) = ("n1".into(), vec![cover.into()]);
-            let finding = findings_of(&view, "s3://bucket/witness").remove(0);
+            let finding = findings_of(&view, "s3://bucket/witness").remove(0).finding;
             format!("{} {}", finding.message, finding.fix.unwrap())
         };
         assert!(advice("n2").contains("n2 went on without it. Start n2."));

@@ -4,6 +4,7 @@ mod case;
 mod checks;
 mod clients;
 mod cluster;
+mod doctor;
 mod faults;
 mod machine;
 mod operator;

@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use quorate::Remedy::{CheckAddresses, CheckVolumes, MoveAway, RecoverOffline};
 use quorate_admin::doctor::Severity::Critical;
 use quorate_admin::repair::ConflictKind;
 
-use super::{Check, Evidence};
+use super::{Check, Evidence, on};
 
 pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
     // All members that have met the stranger report it.
@@ -22,7 +23,7 @@ pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
         } else {
             name.clone()
         };
-        let (message, fix) = match kind {
+        let (message, fix, mut remedies) = match kind {
             ConflictKind::Forked => (
                 format!(
                     "{name} has committed entries that the cluster lacks, so it serves nothing and keeps its data."
@@ -30,6 +31,7 @@ pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
                 "Stop its process, and run `quorate diff DIR` on its data directory. To continue without those writes, \
                  move the directory away and start it with `--auto-rejoin`. To continue from them instead, stop all \
                  members and run `quorate recover --keep-members` on that directory.",
+                vec![on(&name, MoveAway), on(&name, RecoverOffline)],
             ),
             ConflictKind::Unrelated => (
                 format!(
@@ -38,20 +40,27 @@ pub(super) fn conflicts(evidence: &Evidence, check: &mut Check) {
                 "Check that its peer URL resolves to the right host, and that all members have their own volumes \
                  mounted. If it has started with an empty disk, stop it, run `quorate diff DIR`, move the directory \
                  away, and start it with `--auto-rejoin`.",
+                vec![
+                    on(&name, CheckAddresses),
+                    (CheckVolumes, None),
+                    on(&name, MoveAway),
+                ],
             ),
             _ => (
                 format!("The history of {name} conflicts with the cluster's."),
                 "The logs of the other members give the reason.",
+                Vec::new(),
             ),
         };
         // A conflict is mutual, so the member that reports it may be the one that is in the wrong.
         let caution = if evidence.cluster.has_quorum {
             ""
         } else {
+            remedies.retain(|(remedy, _)| matches!(remedy, CheckAddresses | CheckVolumes));
             "The responding member has no quorum, and may itself have the wrong data: run `quorate doctor` at the other \
              members before you move any. "
         };
-        check.add(Critical, message, format!("{caution}{fix}"));
+        check.advise(Critical, message, format!("{caution}{fix}"), remedies);
     }
 }
 

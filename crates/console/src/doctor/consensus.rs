@@ -1,9 +1,10 @@
 //! The checks of Raft itself: the quorum's margin, the connections between members, and their progress.
 
+use quorate::Remedy::{CheckAddresses, RecoverOffline, Start};
 use quorate_admin::cluster::{Cluster, Contact, Member, Replication};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
-use super::{Check, Evidence, counted, duration, repairs};
+use super::{Check, Evidence, counted, duration, on_each, repairs};
 use crate::cluster::health::{leaders_report, margin, margin_without, name, names, reports, voter_sets};
 
 /// A member lags if it is more than this many entries behind the leader.
@@ -13,15 +14,28 @@ const STUCK_MS: u64 = 10_000;
 
 const START_OR_REPLACE: &str = "Start each member that is down; its log says why it stopped. If its \
                                 data is lost, start it with `--auto-rejoin`. If its host is lost, use \
-                                `quorate member replace`.";
+                                `quorate member replace`. If it is running, check its peer URL and the network.";
 const CHECK_NETWORK: &str = "Check the peer URLs in `quorate member list`, the firewall, and both \
                              members' logs for TLS errors.";
+
+/// How many more voters can fail before puts stop. It is negative if they have stopped.
+pub(super) fn tolerance(evidence: &Evidence) -> isize {
+    let cluster = &evidence.cluster;
+    if !cluster.has_quorum {
+        return -1;
+    }
+    margin_without(cluster, |id| evidence.is_disk_full(id)) + isize::from(evidence.witness.has_vote)
+}
 
 pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     let cluster = &evidence.cluster;
     let (margin, sets) = (margin(cluster), voter_sets(cluster));
+    let is_down = |member: &Member| member.contact == Contact::None;
     if !cluster.has_quorum {
+        let mut remedies = Vec::new();
         let fix = if margin < 0 {
+            remedies = on_each(cluster, is_down, &[Start]);
+            remedies.extend([(CheckAddresses, None), (RecoverOffline, None)]);
             "Start the members that are down, or repair the network between them. If a majority is lost \
              permanently, restart a survivor with the `--recover-from` flag that the waiting members log, \
              or run `quorate recover` on it."
@@ -29,13 +43,12 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
             "An election normally ends within seconds. If this one does not, see `quorate events` and the \
              members' logs."
         };
-        return check.add(Critical, &cluster.summary, fix);
+        return check.advise(Critical, &cluster.summary, fix, remedies);
     }
     let votes = |member: &Member| sets.iter().any(|voters| voters.contains(&member.id));
     let voters = sets[0].len();
     let full = names(cluster, |it| evidence.is_disk_full(it.id) && votes(it));
-    let margin =
-        margin_without(cluster, |id| evidence.is_disk_full(id)) + isize::from(evidence.witness.has_vote);
+    let margin = tolerance(evidence);
     let tolerated = match margin {
         ..0 => "Puts need a majority of the voters with disk space".to_owned(),
         0 if full.is_some() => "One more failure stops puts".to_owned(),
@@ -44,12 +57,13 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     };
     let severity = if margin <= 0 { Critical } else { Warning };
     let full = full.map(|full| format!("A full disk has put {full} out of service. "));
-    if let Some(down) = names(cluster, |it| it.contact == Contact::None && votes(it)) {
+    if let Some(down) = names(cluster, |it| is_down(it) && votes(it)) {
         let message = format!(
             "No response from {down}. {}{tolerated}.",
             full.unwrap_or_default()
         );
-        check.add(severity, message, START_OR_REPLACE);
+        let remedies = on_each(cluster, |it| is_down(it) && votes(it), &[Start, CheckAddresses]);
+        check.advise(severity, message, START_OR_REPLACE, remedies);
     } else if let Some(full) = full {
         let fix = "See the findings of `space`, and restart no other member meanwhile.";
         check.add(severity, format!("{full}{tolerated}."), fix);
@@ -62,7 +76,7 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
         );
     } else if margin < ((voters - 1) / 2).cast_signed() {
         let message = format!("The leader is not connected to every voter. {tolerated}.");
-        check.add(severity, message, CHECK_NETWORK);
+        check.advise(severity, message, CHECK_NETWORK, [(CheckAddresses, None)]);
     } else if voters == 1 {
         let fix = "For fault tolerance, add two members with `quorate member add`.";
         check.add(Info, "The cluster has one voter and tolerates no failure.", fix);
@@ -71,9 +85,16 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
         let fix = "Use an odd number of voters, or add a witness: see `quorate member add` and `quorate witness add`.";
         check.add(Info, message, fix);
     }
-    if let Some(down) = names(cluster, |it| it.contact == Contact::None && !votes(it)) {
-        let fix = "Start each member that is down, or use `quorate member remove`.";
-        check.add(Warning, format!("No response from {down} (not voting)."), fix);
+    if let Some(down) = names(cluster, |it| is_down(it) && !votes(it)) {
+        let fix = "Start each member that is down, or use `quorate member remove`. If it is running, check its \
+                   peer URL and the network.";
+        let remedies = on_each(cluster, |it| is_down(it) && !votes(it), &[Start, CheckAddresses]);
+        check.advise(
+            Warning,
+            format!("No response from {down} (not voting)."),
+            fix,
+            remedies,
+        );
     }
     // Every voter was found to be running, with or without a report.
     check.unchecked = None;
@@ -87,7 +108,7 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
 pub(super) fn witness(evidence: &Evidence, check: &mut Check) {
     let witness = &evidence.witness;
     if witness.url.is_some() {
-        check.findings.clone_from(&witness.findings);
+        check.findings = crate::witness::advice(witness);
         let has_tried = |id| {
             witness
                 .members
@@ -114,7 +135,8 @@ pub(super) fn connections(cluster: &Cluster, check: &mut Check) {
         };
         if let Some(others) = names(cluster, is_missing) {
             let message = format!("{} has no connection to a running member: {others}.", member.name);
-            check.add(Warning, message, CHECK_NETWORK);
+            let remedies = on_each(cluster, is_missing, &[CheckAddresses]);
+            check.advise(Warning, message, CHECK_NETWORK, remedies);
         }
     }
     check.pass("No connection between running members is missing.");

@@ -109,7 +109,7 @@ pub(super) fn history(evidence: &Evidence, check: &mut Check) {
             );
         }
     }
-    if check.findings.iter().all(|it| it.severity < Warning) {
+    if check.findings.iter().all(|it| it.finding.severity < Warning) {
         storage::history(cluster, check);
     }
 }

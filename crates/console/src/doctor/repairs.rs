@@ -1,10 +1,11 @@
 //! The checks `repairs` and `scrub`: what the members have repaired and kept, and whether they look for damage.
 
+use quorate::Remedy::{ChooseStore, FreeSpace, RestoreBackup};
 use quorate_admin::cluster::Member;
 use quorate_admin::doctor::Severity::{Critical, Info, Warning};
 use quorate_admin::repair::{Repair, RepairKind, RepairState};
 
-use super::{Check, Evidence, counted, size};
+use super::{Check, Evidence, counted, on, size};
 use crate::repairs::first_sentence;
 
 /// A member with this many repairs in a day probably has failing hardware.
@@ -27,12 +28,17 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
                 let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
                 let fix = "Enlarge the file system of `--data-dir`, or free space on it: a repair needs twice the \
                            store's size. It then continues by itself.";
-                check.add(Critical, message, fix);
+                check.advise(Critical, message, fix, [on(name, FreeSpace)]);
             } else if report.state == RepairState::Blocked {
                 let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
                 let fix = "Stop the damaged members and move their data aside. Then run `quorate recover` on a \
                            member with an intact store, or restore a backup.";
-                check.add(Critical, message, fix);
+                check.advise(
+                    Critical,
+                    message,
+                    fix,
+                    [(ChooseStore, None), (RestoreBackup, None)],
+                );
             } else {
                 let message = format!("{name} is {}: {detail}. Cause: {cause}.", repair.kind.phrases().0);
                 let fix = "Wait, and keep the other members running and upgraded.";

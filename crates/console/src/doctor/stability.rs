@@ -3,11 +3,12 @@
 
 use std::collections::BTreeSet;
 
+use quorate::Remedy::{AddAgain, CheckAddresses, RestoreBackup, StopClone};
 use quorate_admin::cluster::Contact;
 use quorate_admin::doctor::Severity::{Critical, Info, Warning};
 
 use super::vitals::EVENT_WINDOW_MS;
-use super::{Check, Evidence, counted, duration};
+use super::{Check, Evidence, counted, duration, on};
 use crate::cluster::health::{names, voter_sets};
 
 /// This many unplanned leader changes are a problem, as for the alert `QuorateLeaderChanges`.
@@ -26,7 +27,7 @@ pub(super) fn elections(evidence: &Evidence, check: &mut Check) {
             let (name, time) = (&member.name, duration(vitals.leaderless_ms));
             let message = format!("{name} has known no leader for {time}, and serves only stale reads.");
             let fix = "Check the network between it and the leader, and the logs of both.";
-            check.add(Critical, message, fix);
+            check.advise(Critical, message, fix, [on(name, CheckAddresses)]);
         }
     }
     let count = terms.len() as u64;
@@ -72,14 +73,16 @@ pub(super) fn integrity(evidence: &Evidence, check: &mut Check) {
             let message = format!(
                 "The store of {name} has a corrupt block. The member exits whenever it reads that block."
             );
+            let mut remedies = vec![(RestoreBackup, None)];
             let fix = if voter_sets(&evidence.cluster) == [[member.id]] {
                 "There is no other voter to repair it from. Check its disk. Then restore a backup, or stop the \
                  member and keep its intact keys with `quorate salvage`; `--dry-run` shows what would be lost."
             } else {
+                remedies.push(on(name, AddAgain));
                 "A repair needs a majority of other voters and `--store-repair-limit` above 0. Check its disk, \
                  and replace the member or restore a backup."
             };
-            check.add(Critical, message, fix);
+            check.advise(Critical, message, fix, remedies);
         }
         if suspect {
             let message =
@@ -111,10 +114,11 @@ pub(super) fn peers(evidence: &Evidence, check: &mut Check) {
                     "All members are running now. Make sure that no second copy of it starts again.",
                 )
             };
-            check.add(
+            check.advise(
                 severity,
                 message,
                 format!("The log of {name} names that member. {remedy}"),
+                [(StopClone, None)],
             );
         } else if recent.rejected_peer_connections > 0 {
             let connections = counted(recent.rejected_peer_connections, "connection");

@@ -1,9 +1,10 @@
 //! The checks of the stored data: space and alarms, the growth of history, and the continuous backup.
 
-use quorate_admin::cluster::{BackupState, Cluster, Contact, MemberReport, Store};
+use quorate::Remedy::{ChooseStore, FreeSpace, RestoreBackup, Start};
+use quorate_admin::cluster::{BackupState, Cluster, Contact, Member, MemberReport, Store};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
-use super::{Check, Evidence, counted, duration, grade, size};
+use super::{Check, Evidence, Step, counted, duration, grade, on, on_each, size};
 use crate::cluster::health::{alarms, leaders_report, name, names, reports};
 
 const QUOTA_WARNING_PERCENT: u64 = 80;
@@ -29,13 +30,17 @@ pub(super) fn full_disks(evidence: &Evidence, check: &mut Check) {
             let message = format!("The disk of {name} is full, or was full and {name} has not resumed yet.");
             let fix = "If it is still full, enlarge the file system of `--data-dir`, or free space on it. The member \
                        resumes by itself once it has caught up.";
-            check.add(Critical, message, fix);
+            check.advise(Critical, message, fix, [on(name, FreeSpace)]);
         }
     }
 }
 
+fn is_missing_voter(member: &Member) -> bool {
+    member.contact == Contact::None && !member.learner
+}
+
 /// What ends the NOSPACE alarm. Either a store has reached its quota, or no majority is running with disk space.
-fn no_space_fix(evidence: &Evidence) -> String {
+fn no_space_fix(evidence: &Evidence) -> (String, Vec<Step>) {
     let cluster = &evidence.cluster;
     // A member keeps its alarm until its store is below 98% of the quota.
     let is_at_quota = |store: &Store| {
@@ -45,31 +50,41 @@ fn no_space_fix(evidence: &Evidence) -> String {
     };
     let full = names(cluster, |it| evidence.is_disk_full(it.id));
     let Some(full) = full.filter(|_| !reports(cluster).any(|(_, it)| is_at_quota(&it.store))) else {
-        return format!("{FREE_SPACE} The alarm then clears by itself.");
+        let fix = format!("{FREE_SPACE} The alarm then clears by itself.");
+        return (fix, Vec::new());
     };
-    let action = match names(cluster, |it| it.contact == Contact::None && !it.learner) {
+    let action = match names(cluster, is_missing_voter) {
         Some(down) => format!("Start {down}, or free disk space on {full}."),
         None => format!("Free disk space on {full}. {FREE_SPACE}"),
     };
-    format!("{action} The alarm clears by itself once a majority of the voters is running and has space.")
+    let fix = format!(
+        "{action} The alarm clears by itself once a majority of the voters is running and has space."
+    );
+    let mut remedies = on_each(cluster, is_missing_voter, &[Start]);
+    remedies.extend(on_each(cluster, |it| evidence.is_disk_full(it.id), &[FreeSpace]));
+    (fix, remedies)
 }
 
 pub(super) fn space(evidence: &Evidence, check: &mut Check) {
     let cluster = &evidence.cluster;
     for alarm in alarms(cluster) {
-        let fix = match alarm.as_str() {
+        let (fix, remedies) = match alarm.as_str() {
             "NOSPACE" => no_space_fix(evidence),
             "CORRUPT" => {
-                "Start any voter that is down, and see the findings of `repairs` and `integrity`. If they name no member, the \
-                 stores may differ without a majority: run `quorate scrub`, and see \"If no majority agrees\" in the manual."
-                    .into()
+                let fix = "Start any voter that is down, and see the findings of `repairs` and `integrity`. If they \
+                           name no member or do not help, the stores may differ without a majority: run `quorate \
+                           scrub`, and see \"If no majority agrees\" in the manual.";
+                let mut remedies = on_each(cluster, is_missing_voter, &[Start]);
+                remedies.push((ChooseStore, None));
+                (fix.into(), remedies)
             }
-            _ => "See `quorate alarm list`.".into(),
+            _ => ("See `quorate alarm list`.".into(), Vec::new()),
         };
-        check.add(
+        check.advise(
             Critical,
             format!("The {alarm} alarm is active, so puts are rejected."),
             fix,
+            remedies,
         );
     }
     for (member, MemberReport { store, .. }) in reports(cluster) {
@@ -96,7 +111,7 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
             let (free, used) = (size(free), size(store.used_bytes));
             let message = format!("The disk of {name} has {free} free, and its store holds {used}.");
             let fix = format!("Enlarge the file system of `--data-dir`, or free space on it. {FREE_SPACE}");
-            check.add(severity, message, fix);
+            check.advise(severity, message, fix, [on(name, FreeSpace)]);
         }
         if store.stale || store.disk_free_bytes.is_none() {
             let message = format!("{name} could not measure its store or its disk just now.");
@@ -164,7 +179,7 @@ pub(super) fn empty_start(abandoned: Option<u64>, check: &mut Check) {
                    stop all members and run `quorate restore --from LOCATION --backup ID`. To keep the cluster \
                    as it is, move the earlier timelines out of the archive, or delete them with `quorate backup \
                    prune`.";
-        check.add(Critical, message, fix);
+        check.advise(Critical, message, fix, [(RestoreBackup, None)]);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Each check on both sides of each of its thresholds.
 
+use quorate::Remedy;
 use quorate_admin::Id;
 use quorate_admin::cluster::{
     BackupState, Certificate, Contact, Follower, Member, MemberReport, Replication,
@@ -10,7 +11,7 @@ use quorate_admin::upgrade::{Upgrade, UpgradeState};
 
 use super::history::History;
 use super::vitals::Vitals;
-use super::{CHECKS, Evidence, diagnose};
+use super::{Advice, CHECKS, Evidence, diagnose};
 use crate::cluster::health::assess;
 use crate::cluster::health::tests::{NOW, healthy, report, silence};
 use crate::{Counts, OpenFiles};
@@ -126,9 +127,41 @@ fn diagnosis(members: &[Member]) -> Diagnosis {
     diagnosis_of(&Scene::of(members).evidence())
 }
 
+/// The simulated operator must not know more than one who reads the text.
+fn assert_describes_remedies(Advice { finding, remedies }: &Advice) {
+    for (remedy, member) in remedies {
+        let words: &[&str] = match remedy {
+            Remedy::Start => &["start ", "bring the other voters back"],
+            Remedy::FreeSpace => &["free space", "free disk space"],
+            Remedy::CheckAddresses => &["peer url", "the network"],
+            Remedy::CheckVolumes => &["own volumes"],
+            Remedy::Upgrade => &["upgrade"],
+            Remedy::DeleteWitnessRecord => &["delete s3:"],
+            Remedy::MoveAway => &["move the directory away"],
+            Remedy::AddAgain => &["replace the member"],
+            Remedy::StopClone => &["second copy"],
+            Remedy::RecoverOffline => &["`quorate recover"],
+            Remedy::ChooseStore => &["with an intact store", "if no majority agrees"],
+            Remedy::RestoreBackup => &["restore a backup", "`quorate restore"],
+            _ => &[],
+        };
+        let fix = finding.fix.as_ref().unwrap().to_lowercase();
+        assert!(words.iter().any(|it| fix.contains(it)), "{remedy:?}: {fix}");
+        // The check `quorum` names the members that are down.
+        if let Some(name) = member.as_ref().filter(|_| *remedy != Remedy::Start) {
+            assert!(
+                finding.message.contains(name) || fix.contains(name),
+                "{name}: {finding:?}"
+            );
+        }
+    }
+}
+
 /// Diagnoses a cluster, and checks what must hold for any diagnosis.
 fn diagnosis_of(evidence: &Evidence) -> Diagnosis {
-    let diagnosis = diagnose(evidence);
+    let examination = diagnose(evidence);
+    examination.advice.iter().for_each(assert_describes_remedies);
+    let diagnosis = Diagnosis::from(examination);
     let findings = &diagnosis.findings;
     assert!(CHECKS.iter().all(
         |(name, _)| ["witness", "services"].contains(name) || findings.iter().any(|it| it.check == *name)

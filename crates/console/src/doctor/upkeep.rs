@@ -3,11 +3,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use quorate::Remedy;
 use quorate_admin::cluster::{Cluster, Contact};
 use quorate_admin::doctor::Severity::{Info, Unknown, Warning};
 use quorate_admin::upgrade::{Upgrade, UpgradeState};
 
-use super::{Check, duration, grade};
+use super::{Check, duration, grade, on};
 use crate::cluster::health::{name, names, reports};
 
 const DAY_MS: u64 = 86_400_000;
@@ -56,7 +57,8 @@ pub(super) fn versions(cluster: &Cluster, check: &mut Check) {
         .collect();
     if let Some(differences) = differences(&versions) {
         let fix = "Finish the rolling upgrade, one member at a time.";
-        check.add(Warning, format!("Versions differ: {differences}."), fix);
+        let message = format!("Versions differ: {differences}.");
+        check.advise(Warning, message, fix, [(Remedy::Upgrade, None)]);
     }
     if let Some((_, version)) = versions.first() {
         check.pass(format!("The members run version {version}."));
@@ -68,20 +70,27 @@ pub(super) fn upgrade(upgrade: Option<&Upgrade>, check: &mut Check) {
     let Some(upgrade) = upgrade else {
         return check.add(Unknown, "The state of the upgrade is not known.", retry);
     };
-    let (severity, fix) = match upgrade.state {
+    let on_all = |names: &[String], remedy: Remedy| names.iter().map(|it| on(it, remedy.clone())).collect();
+    let (severity, fix, remedies) = match upgrade.state {
         UpgradeState::Finalized => return check.pass("No upgrade is in progress."),
-        _ if upgrade.stale => (Unknown, retry),
-        UpgradeState::Mixed => (Info, "Upgrade the remaining members, or roll the others back."),
+        _ if upgrade.stale => (Unknown, retry, Vec::new()),
+        UpgradeState::Mixed => (
+            Info,
+            "Upgrade the remaining members, or roll the others back.",
+            on_all(&upgrade.older, Remedy::Upgrade),
+        ),
         UpgradeState::Reversible if !upgrade.unreachable.is_empty() => (
             Info,
             "Start or remove the members that are down. Then you can run `quorate upgrade finalize`.",
+            on_all(&upgrade.unreachable, Remedy::Start),
         ),
         UpgradeState::Reversible => (
             Info,
             "When you no longer want to roll back, run `quorate upgrade finalize`.",
+            Vec::new(),
         ),
     };
-    check.add(severity, &upgrade.summary, fix);
+    check.advise(severity, &upgrade.summary, fix, remedies);
 }
 
 /// `auth enable` does not protect the ZooKeeper port.

@@ -60,7 +60,7 @@ impl Question for VitalsQuestion {
         let (corrupt_block, suspect, files) = tokio::join!(
             handles.diagnostics.has_corrupt_block(root),
             handles.cluster.is_suspect(root),
-            tokio::task::spawn_blocking(move || process.open_files()),
+            quorate_env::spawn_blocking(move || process.open_files()),
         );
         let now = now_millis();
         let mut events = handles.recent_events(root, now.saturating_sub(EVENT_WINDOW_MS), usize::MAX);
