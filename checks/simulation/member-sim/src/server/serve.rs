@@ -249,6 +249,7 @@ async fn run(
     };
     let (node, mut had_leader) = (replica.node().clone(), false);
     lock(&shared.started_as).push((node.status().cluster, replica.common().id()));
+    quorate_env::spawn(super::doctor::answer_peers(replica.clone()));
     *lock(&shared.replica) = Some(replica);
     let ended = tokio::select! {
         biased;
