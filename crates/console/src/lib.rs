@@ -7,9 +7,12 @@
 //! | [`http`], `grpc`, `transfer` | The two transports, and their share of the memory budget |
 //! | [`pages`] | The web console's files, which are in `web/` |
 //! | [`decode`] | Describes Kubernetes objects and compressed values |
+//! | `endpoints` | Whether two endpoints belong to one cluster |
 //! | `peers` | Questions to the other members |
 //! | `session`, `keys`, `history`, `activity`, `leases`, `cluster`, `events`, `backups`, `repairs`, `upgrade`, `doctor` | The calls |
 //! | [`Environment`] | What only the server process knows |
+//!
+//! The simulation of members runs `doctor`, so the modules that gather its evidence use `quorate_env`.
 
 mod activity;
 mod backups;
@@ -17,6 +20,8 @@ mod calls;
 mod cluster;
 pub mod decode;
 mod doctor;
+#[doc(hidden)]
+pub mod endpoints;
 mod environment;
 mod error;
 mod events;
@@ -39,6 +44,8 @@ use std::sync::Arc;
 
 use quorate_replica::{Caller, Replica, Reporter, Root};
 
+#[doc(hidden)]
+pub use doctor::{Advice, Examination, Step};
 pub use environment::{Counts, Environment, OpenFiles};
 use error::Error;
 use handles::Handles;
