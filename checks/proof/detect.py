@@ -44,6 +44,7 @@ def failed_assertion(build: Build, patch: Patch, test: str) -> str:
 
 def searches(patch: Patch) -> Iterator[str]:
     """The checker's arguments, from the cheapest search on."""
+    yield from patch.header("Found-by")
     if patch.checker == "sim":
         yield from (" ".join([*patch.header("Arguments"), f"--seed {seed} --seeds 1"]) for seed in range(SIMULATOR_SEEDS))
         return

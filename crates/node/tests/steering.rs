@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use quorate_base::{GroupId, Index, NodeId};
 use quorate_node::Boot;
-use quorate_node::groups::{Catalog, Command, Hosted, ReplicaSet};
+use quorate_node::groups::{Catalog, Command, Content, Envelope, Hosted, ReplicaSet};
 
 use crate::common::three;
 
@@ -54,4 +54,29 @@ fn a_recovery_keeps_the_other_survivors_until_its_source_has_applied_the_log() {
     cluster.settle();
     hosted.end_turn(now, cluster.host(source).node.as_mut().unwrap());
     assert!(matches!(hosted.take_command(), Some(Command::Renew { replicas, .. }) if replicas == hosts[1..]));
+}
+
+#[test]
+fn a_restarted_follower_learns_the_commit_index_before_it_sleeps() {
+    let (mut cluster, leader, follower) = three();
+    cluster.propose(leader, vec![1]);
+    cluster.settle();
+    let last = cluster.node(leader).raft().last();
+    cluster.crash(follower);
+    cluster.filter = Box::new(|_, _, _| false);
+    cluster.start(follower);
+    let (now, node) = (cluster.now, cluster.host(follower).node.as_mut().unwrap());
+    assert!(node.raft().last() == last && node.raft().commit() < last.index);
+    let (leader, follower) = (NodeId(leader), NodeId(follower));
+    let sleep = Content::Sleep {
+        term: last.term,
+        last: last.index,
+    };
+    Hosted::new(GROUP, follower, node, Arc::default()).receive(
+        now,
+        node,
+        leader,
+        Envelope::new(GROUP, leader, follower, sleep),
+    );
+    assert_eq!(node.raft().commit(), last.index);
 }
