@@ -244,7 +244,7 @@ async fn two_wiped_members_wait_for_the_survivor_and_one_flag_recovers() {
     survivor.kill();
     others.iter_mut().for_each(wipe);
     others.iter_mut().for_each(Server::start);
-    logs(&others[0], "waiting for n1\n").await;
+    logs(&others[0], "waiting for n1. Start").await;
     waits(&others[0]).await;
 
     survivor.start();

@@ -1,5 +1,7 @@
 //! The decisions about processes without usable data, case by case. The simulator runs them on whole clusters.
 
+mod supervisor;
+
 use quorate_base::{LogId, NodeId};
 use quorate_node::About;
 use quorate_node::handshake::{ANSWER_HEAD, FEATURE_LEVEL, Hello, Welcome};

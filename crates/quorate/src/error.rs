@@ -108,7 +108,7 @@ pub enum StartError {
         why: String,
     },
     /// The log could not be opened.
-    #[error(transparent)]
+    #[error("{}", crate::rejoin::Fault::of_log(.0).explain())]
     Log(#[from] quorate_wal::OpenError),
     /// The log and the state machine do not fit together, the log's content is not understood, or the
     /// directory is not complete (see [`is_unfinished`](crate::is_unfinished)).

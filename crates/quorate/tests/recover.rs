@@ -83,7 +83,11 @@ async fn the_data_of_one_member_becomes_a_cluster_that_can_grow() {
     assert_eq!(sum_at(cluster.handle(id)).await, 15, "the whole log counts");
     let status = cluster.handle(id).status();
     assert_eq!(status.membership.voters, [NodeId(id)].into());
-    assert_eq!(status.membership.removed.len(), 2);
+    assert_eq!(
+        status.membership.removed.len(),
+        3,
+        "two members, and the mark of a successor"
+    );
 
     // The other members come back with their old data, but their cluster no longer exists.
     let old = id % 3 + 1;

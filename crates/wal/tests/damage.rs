@@ -60,7 +60,10 @@ fn all_or_refusal(files: &Files, whole: &Model) -> Option<OpenError> {
             let text = error.to_string();
             assert!(text.contains("wal-0"), "the file is named: {text}");
             if !matches!(error, OpenError::Foreign { .. } | OpenError::Version { .. }) {
-                assert!(text.contains("rejoin"), "the remedy is named: {text}");
+                assert!(
+                    text.contains("must not start"),
+                    "the consequence is named: {text}"
+                );
             }
             Some(error)
         }

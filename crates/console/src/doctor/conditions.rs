@@ -30,6 +30,7 @@ const CONDITIONS: &[Condition] = &[
             "`is corrupt at offset`",
             "`has reached its repair limit`",
             "`the disk is probably failing`",
+            "`was replaced by a recovered one`",
             "`permanently removed from the cluster`",
             "`unhealthy cluster`",
             "`not enough started members`",

@@ -1,5 +1,7 @@
 //! What an operator can do about a member that does not serve.
 
+use crate::repair::RepairObstacle;
+
 /// An operator's action. Unless it says otherwise, it applies to one member. The harmless ones compare as less.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
@@ -39,4 +41,17 @@ pub enum Remedy {
     ChooseStore,
     /// If no member has usable data, restore a backup or salvage what is intact.
     RestoreBackup,
+}
+
+impl Remedy {
+    /// What helps a member whose repair is held up.
+    pub fn for_repair(obstacle: RepairObstacle) -> &'static [Remedy] {
+        match obstacle {
+            RepairObstacle::NoSpace => &[Remedy::FreeSpace],
+            // The members that disagree raise an alarm.
+            RepairObstacle::Disagreement => &[],
+            RepairObstacle::NoIntactMajority => &[Remedy::ChooseStore, Remedy::RestoreBackup],
+            _ => &[Remedy::Start, Remedy::RecoverOffline, Remedy::RestoreBackup],
+        }
+    }
 }

@@ -47,6 +47,7 @@ impl Fault {
     pub(super) fn of_start(error: &StartError) -> Fault {
         let cause = match error {
             _ if error.is_unreadable() => Cause::Damaged,
+            StartError::Log(error) => return Fault::of_log(error),
             StartError::Identity { file, .. } if fs::is_forbidden(file) => Cause::Failed,
             StartError::Roster {
                 source: KnownPeersError::Damaged(_),
@@ -66,7 +67,15 @@ impl Fault {
                 source: KnownPeersError::Io(source),
                 ..
             } if is_full(source) => Cause::Storage,
-            StartError::Log(OpenError::Disk(error)) if error.is_full() => Cause::Storage,
+            _ => Cause::Failed,
+        };
+        Fault::new(cause, error)
+    }
+
+    pub fn of_log(error: &OpenError) -> Fault {
+        let cause = match error {
+            OpenError::Disk(error) if error.is_full() => Cause::Storage,
+            _ if error.is_corruption() => Cause::Damaged,
             _ => Cause::Failed,
         };
         Fault::new(cause, error)
@@ -106,6 +115,14 @@ impl Fault {
     /// The evidence and the remedies, for a node that has no supervisor.
     pub fn explain(&self) -> String {
         Wording::default().advise(self, self.cause.remedies(true)).message
+    }
+}
+
+impl StartError {
+    /// The cause of this error and its remedies, for a node that no [`Rejoin`] supervises.
+    pub fn advice(&self) -> Advice {
+        let fault = Fault::of_start(self);
+        Wording::default().advise(&fault, fault.cause.remedies(false))
     }
 }
 
