@@ -20,7 +20,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
 fn outcome(remedies: Vec<impl Ord + Debug>) -> String {
     let text = remedies.iter().max().map(|remedy| format!("needed {remedy:?}"));
     let text = text.unwrap_or("healed without an operator".into());
-    text.chars().take_while(|it| *it != '(').collect()
+    text.chars().take_while(|it| !"({".contains(*it)).collect()
 }
 
 /// The description of a seed's case, and its run.

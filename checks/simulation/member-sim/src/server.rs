@@ -19,7 +19,7 @@ use std::time::Duration;
 use quorate_base::Shrink;
 
 pub use case::{Case, Fault, Target};
-pub use operator::Remedy;
+pub use quorate::Remedy;
 pub use reproducers::SCRIPTS;
 
 use crate::world::{Access, Run, World, beside};

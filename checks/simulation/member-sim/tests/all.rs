@@ -198,7 +198,7 @@ mod servers {
         assert!(
             remedies
                 .iter()
-                .any(|remedy| matches!(remedy, Remedy::RecoverFrom(..))),
+                .any(|remedy| matches!(remedy, Remedy::RecoverFrom { .. })),
             "{remedies:?}"
         );
     }

@@ -37,8 +37,6 @@ pub struct Cluster<'a> {
     pub has_met_twin: Cell<bool>,
     /// Directories that are on some disk, but not in use.
     pub shelf: RefCell<Vec<Tree>>,
-    /// The clusters whose recovery an operator has requested.
-    pub recovered_from: RefCell<BTreeSet<u64>>,
     /// The members in the last comparison, and whether each differed. A fault or a remedy makes it obsolete.
     pub compared: RefCell<BTreeMap<String, bool>>,
     /// The faults are over, so a store that serves can be compared.
@@ -82,7 +80,6 @@ impl<'a> Cluster<'a> {
             strangers: RefCell::default(),
             has_met_twin: Cell::default(),
             shelf: RefCell::default(),
-            recovered_from: RefCell::default(),
             compared: RefCell::default(),
             is_comparison_due: Cell::default(),
             ledger: Ledger::default(),

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use quorate::{NodeId, Remedy, RepairObstacle};
+use quorate::{NodeId, Remedy};
 use quorate_backup::archive::Backup;
 use quorate_console::endpoints::{self, View};
 use quorate_console::{Console, Environment, Examination};
@@ -86,18 +86,12 @@ pub async fn advice(machine: &Machine<'_>) -> Vec<(Remedy, Option<String>)> {
 }
 
 /// A member without state cannot authorize anyone, so it refuses `doctor`. The operator then has its status, which
-/// reports a full disk, and its log, which gives these remedies for the obstacle to its repair.
+/// reports a full disk, and its log, which gives the remedies for the obstacle to its repair.
 fn own_advice(replica: &Replica) -> Vec<(Remedy, Option<String>)> {
     let obstacle = replica.node().repair_status().current.and_then(|it| it.obstacle);
-    let remedies = match obstacle {
-        None | Some(RepairObstacle::NoSpace | RepairObstacle::Disagreement) => Vec::new(),
-        Some(RepairObstacle::NoIntactMajority) => vec![Remedy::ChooseStore, Remedy::RestoreBackup],
-        // The last two apply "only if none can catch up".
-        Some(_) => vec![Remedy::Start, Remedy::ChooseStore, Remedy::RestoreBackup],
-    };
-    let is_full = obstacle == Some(RepairObstacle::NoSpace) || replica.common().is_disk_full();
-    let space = is_full.then(|| (Remedy::FreeSpace, Some(replica.common().name().to_owned())));
-    remedies.into_iter().map(|it| (it, None)).chain(space).collect()
+    let remedies = obstacle.map_or(&[][..], Remedy::for_repair).iter().cloned();
+    let space = replica.common().is_disk_full().then_some(Remedy::FreeSpace);
+    remedies.chain(space).map(|it| (it, None)).collect()
 }
 
 /// The remedies that `doctor` adds if it gets all these endpoints, and they are not of one cluster. They name no

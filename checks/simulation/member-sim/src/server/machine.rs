@@ -4,10 +4,11 @@ use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::rejoin::Advice;
 use quorate_replica::Replica;
 use tokio::time::timeout;
 
-use super::serve::{DATA, Exit, Flags, Identity, Shared, serve};
+use super::serve::{DATA, Flags, Identity, Shared, serve};
 use crate::world::{Port, Process, Site, Tree, Volume, World, lock};
 
 /// A clean shutdown that takes longer is ended by a kill.
@@ -105,8 +106,7 @@ impl<'a> Machine<'a> {
             if let Err(exit) = serve(flags, port, &shared).await
                 && process.is_alive()
             {
-                tracing::error!("process exits: {}", exit.message);
-                *lock(&shared.exit) = Some(exit);
+                tracing::error!("process exits: {exit}");
             }
             process.life.end();
         }));
@@ -200,12 +200,13 @@ impl<'a> Machine<'a> {
         self.started()?.process.run(request).await?.ok()
     }
 
-    /// Why the process has ended by itself.
-    pub fn exit(&self) -> Option<Exit> {
-        lock(&self.started()?.shared.exit).clone()
+    /// What the supervisor of the last process has said last.
+    pub fn advice(&self) -> Option<Advice> {
+        lock(&self.started()?.shared.advisor).advice()
     }
 
     /// The warnings and errors of the last process, newest first.
+    #[cfg(test)]
     pub fn warnings(&self) -> Vec<String> {
         let Some(started) = self.started() else {
             return Vec::new();

@@ -149,7 +149,9 @@ fn former_majority(seed: u64) -> Run<()> {
         source.start();
         sleep(SETTLING / 2).await;
         cluster.write(source).await?;
-        cluster.check().await
+        cluster.check().await?;
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        cluster.check_end(true).await
     })
 }
 
