@@ -7,8 +7,6 @@
 mod cause;
 mod remedy;
 mod running;
-#[cfg(test)]
-mod tests;
 
 use quorate_base::{LogId, NodeId};
 

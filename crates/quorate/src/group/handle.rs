@@ -52,6 +52,8 @@ pub(crate) struct Shared<S: StateMachine> {
     pub repair: RepairState,
     /// Why the node has ended, if its error does not show that.
     pub fault: std::sync::Mutex<Option<crate::rejoin::Fault>>,
+    /// That cluster may be the successor of this one.
+    pub met_other_cluster: tokio::sync::Notify,
     pub witness: WitnessState,
     /// `None` for group 0.
     pub hosting: Option<Hosting>,
@@ -101,6 +103,7 @@ impl<S: StateMachine> Shared<S> {
             log: Arc::default(),
             repair: RepairState::default(),
             fault: Default::default(),
+            met_other_cluster: Default::default(),
             witness: WitnessState::default(),
             hosting,
         })

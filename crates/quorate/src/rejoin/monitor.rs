@@ -6,7 +6,7 @@ use quorate_base::StateMachine;
 use quorate_node::supervisor::Running;
 use quorate_raft::Change;
 use quorate_raft::witness::Witness;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use super::survey::{self, Contacts};
 use super::{Cause, Rejoin, wording};
@@ -92,9 +92,11 @@ impl Rejoin {
 /// cluster, so only the members without one are asked.
 async fn meet_successor<S: StateMachine>(node: &Handle<S>, transport: &Arc<dyn Transport>, features: u32) {
     let election = node.shared().election;
-    sleep(election / 4).await;
+    let mut pause = election / 4;
     loop {
-        let (now, began) = (node.status(), Instant::now());
+        // A successor that has kept places for the members connects to them as soon as it starts.
+        let _ = timeout(pause, node.shared().met_other_cluster.notified()).await;
+        let now = node.status();
         let absent = now.peers.iter().filter(|(_, peer)| !peer.connected);
         let addresses = absent
             .filter_map(|(id, _)| now.membership.members.get(id))
@@ -110,7 +112,9 @@ async fn meet_successor<S: StateMachine>(node: &Handle<S>, transport: &Arc<dyn T
                 return;
             }
         }
-        sleep(election.saturating_sub(began.elapsed())).await;
+        // A stranger that keeps connecting must not cause a flood of questions.
+        sleep(election / 20).await;
+        pause = election;
     }
 }
 

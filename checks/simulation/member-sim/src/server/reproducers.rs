@@ -1,5 +1,5 @@
-//! Scripts that show a known failure under any seed, whereas a case of the matrix may stop showing it when the schedule
-//! changes. Each states the right behavior, and so is a regression test once its line has left the list.
+//! Scripts that reach a state under any seed, whereas a case of the matrix may stop reaching it when the schedule changes.
+//! Each is a campaign, and so can be listed as a known failure.
 
 use std::path::Path;
 
@@ -13,7 +13,7 @@ use super::cluster::{Cluster, HOME, VOTERS, machines};
 use super::faults::{Faults, WRONG, falsify_store};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
-use super::{Fault, SETTLING, heal};
+use super::{Fault, Remedy, SETTLING, heal};
 use crate::world::{Run, World};
 
 pub const DISPUTED_READ: &str = "disputed-read";
@@ -21,7 +21,9 @@ pub const DISPUTED_READ: &str = "disputed-read";
 type Script = fn(u64) -> Run<()>;
 
 /// The scripts, by the names of their campaigns.
-pub const SCRIPTS: [(&str, Script); 6] = [
+pub const SCRIPTS: [(&str, Script); 8] = [
+    ("files", lost_files),
+    ("damaged-survivor", damaged_survivor),
     (DISPUTED_READ, disputed_read),
     ("unconfirmed-snapshot", unconfirmed_snapshot),
     ("former-majority", former_majority),
@@ -209,5 +211,83 @@ fn quick_rollback(seed: u64) -> Run<()> {
             cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
         }
         Ok(())
+    })
+}
+
+/// Each of a member's files is intact, missing or corrupt, with or without `--auto-rejoin`. The first 4,374 seeds have every
+/// combination. The others have a quorum, so nothing needs more than that flag.
+fn lost_files(seed: u64) -> Run<()> {
+    const FILES: [&str; 7] = [
+        "identity",
+        "boots",
+        "peers",
+        "whereabouts",
+        "quorate-history",
+        "wal-",
+        "store",
+    ];
+    const COUNT: u64 = 2 * 3_u64.pow(FILES.len() as u32);
+    on_members(seed, VOTERS, async |cluster| {
+        // The factor is coprime to the count, so that consecutive seeds differ in many files.
+        let (machine, mut digits) = (&cluster.members[0], (seed % COUNT + 1) * 2705 % COUNT);
+        machine.stop().await;
+        for prefix in FILES {
+            for name in machine
+                .volume
+                .list(DATA)
+                .iter()
+                .filter(|name| name.starts_with(prefix))
+            {
+                let path = Path::new(DATA).join(name);
+                match digits % 3 {
+                    0 => continue,
+                    1 => drop(machine.volume.replace(path, None)),
+                    _ => machine.volume.corrupt(path, 16),
+                }
+                cluster.world.journal.log(
+                    "fault",
+                    &format!("{name} is {}", ["missing", "corrupt"][digits as usize % 3 - 1]),
+                );
+            }
+            digits /= 3;
+        }
+        let is_automatic = digits == 1;
+        machine.flags.borrow_mut().auto_rejoin = is_automatic;
+        machine.start();
+        match &heal(cluster).await?[..] {
+            [] => Ok(()),
+            [Remedy::Rejoin] if !is_automatic => Ok(()),
+            remedies => Err(format!("it has needed {remedies:x?}")),
+        }
+    })
+}
+
+/// Two of four members are wiped, and the survivor that would be chosen has lost its store. The first advice works.
+fn damaged_survivor(seed: u64) -> Run<()> {
+    World::run(seed, async |world| {
+        let flags = Flags {
+            auto_rejoin: true,
+            has_short_log: true,
+            voters: 4,
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, 4, &flags));
+        cluster.bootstrap(&cluster.members).await?;
+        let damaged = &cluster.members[3];
+        // This drops the first entries of its log, from which it could rebuild the store.
+        damaged.stop().await;
+        damaged.start();
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        cluster.members.iter().for_each(|machine| machine.kill());
+        cluster.is_lossless.set(false);
+        cluster.members[..2]
+            .iter()
+            .for_each(|machine| drop(machine.replace_data(None)));
+        damaged.volume.replace(Path::new(DATA).join("store"), None);
+        cluster.start(&cluster.members).await;
+        match &heal(&cluster).await?[..] {
+            [Remedy::RecoverFrom { name, .. }] if name == "n3" => Ok(()),
+            remedies => Err(format!("it has needed {remedies:x?}")),
+        }
     })
 }

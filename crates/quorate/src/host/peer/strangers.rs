@@ -25,7 +25,11 @@ impl Listener {
         shown: &History,
         is_trusted: bool,
     ) -> Option<Stranger> {
-        if hello.is_inquiry() || hello.cluster != self.myself.cluster {
+        if hello.is_inquiry() {
+            return None;
+        }
+        if hello.cluster != self.myself.cluster {
+            self.node.meet_other_cluster();
             return None;
         }
         let stranger = Stranger::of(shown, &self.links.history());
