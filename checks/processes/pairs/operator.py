@@ -132,7 +132,7 @@ class Operator:
             yield "delete the former cluster's record", partial(delete_record, cluster, key[1])
         for member, log in logs.items():
             name = member.name
-            if re.search("move it away|use another data directory|restart it with an empty data directory", log) or re.search(
+            if "use another data directory" in log or ("move it away" in log and self.leader()) or re.search(
                     rf"({name} has committed entries|at the address of {name}).*move the directory away", doctor):
                 yield f"move the data of {name} away", partial(rejoin, cluster, member, moves_data=True)
             elif "how their data directories were created" in log and re.search(rf"^quorum: No response from [n\d, ]*{name}", doctor, re.M):

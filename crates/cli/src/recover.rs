@@ -5,6 +5,7 @@
 use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 
+use quorate::StartError;
 use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
 use quorate_server::backup::{Bump, recover_and_bump};
 
@@ -48,7 +49,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
 /// `--force-new-cluster`: makes a new cluster before the server starts, as etcd does, and logs what may be
 /// lost. A member that is alone stays as it is, so that the flag does no harm at the next start.
 pub fn force(dir: &Path) -> Result<(), Failure> {
-    let refused = |error: RecoverError| Failure::refused(format!("--force-new-cluster: {error}"));
+    let refused = |error: RecoverError| Failure::refused(format!("--force-new-cluster: {}", explain(&error)));
     let (remains, _) = inspect(dir).map_err(refused)?;
     let members = &remains.membership.members;
     if members.len() == 1 && members.contains_key(&remains.id) {
@@ -85,7 +86,16 @@ fn inspect(dir: &Path) -> Result<(Remains, i64), RecoverError> {
 }
 
 fn failed(dir: &Path, error: &RecoverError) -> Failure {
-    Failure::refused(format!("recover: {}: {error}", dir.display()))
+    Failure::refused(format!("recover: {}: {}", dir.display(), explain(error)))
+}
+
+fn explain(error: &RecoverError) -> String {
+    match error {
+        RecoverError::Open(StartError::Log(error)) if error.is_corruption() => {
+            format!("{error}. Recover from another survivor, or keep what is intact with `quorate salvage`")
+        }
+        _ => error.to_string(),
+    }
 }
 
 fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> String {

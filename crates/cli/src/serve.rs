@@ -213,8 +213,13 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     let joins = values.get("initial-cluster-state") == "existing";
     let policy = rejoin::policy(values)?;
     let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
-    // The supervisor finds these again, and knows what to do.
-    let is_loss = |error: &StartError| matches!(error, StartError::Identity { .. }) || error.is_unreadable();
+    // The supervisor finds a loss again, and names its remedies. These two need the identity before that.
+    let needs_identity =
+        values.is_true("force-new-cluster") || (layout == Layout::Flat && values.program == Program::Etcd);
+    let is_loss = |error: &StartError| {
+        (values.rejoins() || !needs_identity)
+            && (matches!(error, StartError::Identity { .. }) || error.is_unreadable())
+    };
     let returns = match has_membership(layout, values) {
         Err(DataDirError::Node(error)) if is_loss(&error) => true,
         returns => returns?,

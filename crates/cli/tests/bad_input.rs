@@ -142,7 +142,7 @@ async fn a_damaged_log_is_refused_with_file_offset_and_remedy() {
     }
     let (file, at) = hit.expect("the value is in the log");
 
-    let text = refuses(server.flags(), 1, &[&file, "add it as a new member"]).await;
+    let text = refuses(server.flags(), 1, &[&file, "quorate salvage"]).await;
     let offset = text.split("at offset ").nth(1).and_then(|rest| {
         rest.split(|c: char| !c.is_ascii_digit())
             .next()

@@ -54,7 +54,7 @@ pub enum Action {
     DeclineRecovery,
     /// Add the members that the log lists to the peers, and survey again.
     ReadLog,
-    /// Find out whether a recovery would accept the directory, and inspect it again.
+    /// Find out whether a recovery would accept the directory. If not, stop announcing its log.
     Verify,
     /// Survey again after a pause.
     Wait(Cause),
@@ -176,7 +176,10 @@ impl Supervisor {
                 self.blocked(Obstacle::NoLeader, replies)
             }
             // It defers to a newer log, which is of no use beside a damaged state.
-            Some(source) if source.last < own.last && self.can_verify => Action::Verify,
+            Some(source) if source.last < own.last && self.can_verify => {
+                self.can_verify = false;
+                Action::Verify
+            }
             _ => Action::Wait(Cause::AwaitsSource),
         }
     }

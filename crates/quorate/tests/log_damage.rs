@@ -100,7 +100,7 @@ async fn no_checkpoint_is_recorded_before_an_upgrade_is_finalized() {
         .await
         .expect_err("the log has no checkpoint");
     assert!(
-        error.is_corruption() && error.to_string().contains("quorate salvage"),
+        error.is_corruption() && error.to_string().contains("salvage what is intact"),
         "{error}"
     );
 }

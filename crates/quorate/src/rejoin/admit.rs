@@ -21,7 +21,7 @@ use crate::host::work::blocking;
 use crate::join::{JoinError, Joined, join_over};
 use crate::opened::random;
 use crate::recover::RecoverError;
-use crate::start::watched_transport;
+use crate::start::{open_directory, watched_transport};
 
 /// The shortest and the longest pause between two surveys.
 pub(super) const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
@@ -37,7 +37,6 @@ enum Outcome {
     Start,
     Join(NodeId, Box<View>),
     Recover,
-    Verify,
     LookAgain,
 }
 
@@ -50,20 +49,30 @@ impl Rejoin {
     ) -> Result<Option<Joined>, Box<Exit>> {
         self.features = config.features;
         let joined = loop {
-            let found = self.inspect(config).await?;
+            let mut found = self.inspect(config).await?;
+            if self.may_recover
+                && self
+                    .request
+                    .as_ref()
+                    .zip(found.owner)
+                    .is_some_and(|(request, (cluster, _))| request.cluster != cluster)
+            {
+                tracing::info!(
+                    "{} has no effect: this member has no data of that cluster",
+                    self.reporter.wording.request
+                );
+            }
             let is_new = config.join && !found.has_data && self.loss.is_none();
             if is_new && self.asks_for_id && !self.is_automatic() {
                 break Some(self.inquire(config, transport).await?);
             }
-            match self.survey_in_lobby(config, &found, transport.clone()).await? {
+            match self
+                .survey_in_lobby(config, &mut found, transport.clone())
+                .await?
+            {
                 Outcome::Start => break None,
                 Outcome::Join(id, view) => break Some(self.make_room(config, found, id, *view).await?),
                 Outcome::Recover => self.recover(config, found).await?,
-                Outcome::Verify => {
-                    drop(found);
-                    let (recoverer, dir) = (self.recoverer.expect("it can verify"), config.data_dir.clone());
-                    self.is_recoverable = Some(blocking(move || (recoverer.verify)(&dir)).await.is_ok());
-                }
                 Outcome::LookAgain => self.loss = None,
             }
         };
@@ -71,7 +80,7 @@ impl Rejoin {
             let (member, cluster) = (format!("{:x}", joined.id.0), format!("{:x}", joined.cluster));
             tracing::info!(member, cluster, members = joined.members.len(), "joining");
         }
-        (self.may_recover, self.is_recoverable) = (false, None);
+        (self.may_recover, self.is_damaged) = (false, false);
         self.reporter.reset();
         Ok(joined)
     }
@@ -88,7 +97,8 @@ impl Rejoin {
                 .zip(voters)
                 .is_some_and(|(loss, voters)| loss.cause.forbids_restart(voters)),
             request: self.request.clone(),
-            may_recover: self.may_recover && self.recoverer.is_some(),
+            has_recoverer: self.recoverer.is_some(),
+            may_recover: self.may_recover,
         };
         blocking(move || inspection.run())
             .await
@@ -131,7 +141,7 @@ impl Rejoin {
     async fn survey_in_lobby(
         &mut self,
         config: &Config,
-        found: &Found,
+        found: &mut Found,
         transport: Arc<dyn Transport>,
     ) -> Result<Outcome, Box<Exit>> {
         if found.resumes_recovery {
@@ -171,7 +181,7 @@ impl Rejoin {
         &mut self,
         mut supervisor: Supervisor,
         config: &Config,
-        found: &Found,
+        found: &mut Found,
         lobby: &Lobby,
         mut contacts: Contacts,
         transport: &Arc<dyn Transport>,
@@ -219,7 +229,13 @@ impl Rejoin {
                         }
                     }
                     Action::Recover => return Ok(Outcome::Recover),
-                    Action::Verify => return Ok(Outcome::Verify),
+                    // The lobby stays open meanwhile. Otherwise the source would miss the newer log, and go ahead.
+                    Action::Verify => {
+                        if self.find_damage(config, found).await? {
+                            return Ok(Outcome::LookAgain);
+                        }
+                        supervisor.decide(&survey.replies)
+                    }
                     Action::DeclineRecovery => {
                         tracing::warn!(
                             "ignoring {}: a quorum of the cluster can run, or it was already recovered. Remove it, or it \
@@ -255,6 +271,25 @@ impl Rejoin {
             }
             sleep(backoff.advance()).await;
         }
+    }
+
+    /// Whether a recovery would refuse the directory as damaged. Other errors prove nothing.
+    async fn find_damage(&mut self, config: &Config, found: &mut Found) -> Result<bool, Box<Exit>> {
+        let (recoverer, dir) = (self.recoverer.expect("it can verify"), config.data_dir.clone());
+        // The verification locks the directory itself.
+        found.locked = None;
+        let (verified, locked) = blocking(move || ((recoverer.verify)(&dir), open_directory(&dir))).await;
+        found.locked = Some(locked.map_err(|error| self.cannot_start(error))?);
+        if let Err(RecoverError::Open(error)) = verified
+            && matches!(
+                Fault::of_start(&error).cause,
+                Cause::DamagedState | Cause::Mismatched
+            )
+        {
+            tracing::warn!(%error, "the recovery continues without this member's newer log, which is kept");
+            self.is_damaged = true;
+        }
+        Ok(self.is_damaged)
     }
 
     async fn recover(&mut self, config: &Config, found: Found) -> Result<(), Box<Exit>> {
@@ -309,7 +344,7 @@ impl Rejoin {
         supervisor.applicant = self.applicant(config, found)?;
         supervisor.loss = found.loss.as_ref().map(|loss| loss.cause.clone());
         (supervisor.request, supervisor.source) = (self.request.clone(), found.source.clone());
-        supervisor.can_verify = self.recoverer.is_some() && self.is_recoverable.is_none();
+        supervisor.can_verify = self.recoverer.is_some();
         Ok(supervisor)
     }
 
@@ -330,7 +365,7 @@ impl Rejoin {
         applicant.history = found.history.clone();
         applicant.awaits_recovery = found.data == Data::Intact && found.awaits_recovery;
         // Nobody must advise a recovery from this log, or defer to it.
-        if self.is_recoverable == Some(false) {
+        if self.is_damaged {
             applicant.last = LogId::ZERO;
         }
         if !config.join {

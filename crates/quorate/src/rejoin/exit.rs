@@ -185,10 +185,11 @@ impl Rejoin {
             return self.exit(obstacle, error, true);
         };
         // Start scripts look for etcd's words.
-        let loss = if loss.cause == Cause::Removed {
-            Fault::of_fatal(&Fatal::Removed)
-        } else {
-            loss
+        let loss = match (&loss.cause, &obstacle.cause) {
+            // A later ID has its place, so it cannot simply be added.
+            (Cause::Removed, Cause::NotReplaced) => Fault::new(Cause::NotReplaced, Fatal::Removed),
+            (Cause::Removed, _) => Fault::of_fatal(&Fatal::Removed),
+            _ => loss,
         };
         let mut exit = self.exit(loss, error, true);
         if matches!(obstacle.cause, Cause::NoQuorum(_)) {
@@ -205,7 +206,11 @@ impl Rejoin {
         use Cause::*;
         let mut remedies = fault.cause.remedies(self.is_automatic());
         remedies.retain(|it| {
-            has_peers || !matches!(it, Remedy::Rejoin | Remedy::MoveAway | Remedy::RecoverOffline)
+            has_peers
+                || !matches!(
+                    it,
+                    Remedy::Rejoin | Remedy::AddAgain | Remedy::MoveAway | Remedy::RecoverOffline
+                )
         });
         let advice = self.reporter.wording.advise(&fault, remedies);
         self.reporter.advisor.set(Some(advice.clone()));

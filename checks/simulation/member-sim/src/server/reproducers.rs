@@ -21,7 +21,8 @@ pub const DISPUTED_READ: &str = "disputed-read";
 type Script = fn(u64) -> Run<()>;
 
 /// The scripts, by the names of their campaigns.
-pub const SCRIPTS: [(&str, Script); 8] = [
+pub const SCRIPTS: [(&str, Script); 9] = [
+    ("older-source", older_source),
     ("files", lost_files),
     ("damaged-survivor", damaged_survivor),
     (DISPUTED_READ, disputed_read),
@@ -289,5 +290,38 @@ fn damaged_survivor(seed: u64) -> Run<()> {
             [Remedy::RecoverFrom { name, .. }] if name == "n3" => Ok(()),
             remedies => Err(format!("it has needed {remedies:x?}")),
         }
+    })
+}
+
+/// A recovery defers to a member with a newer log, unless that member's store is damaged.
+fn older_source(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS, async |cluster| {
+        let [wiped, source, newer] = &cluster.members[..] else {
+            unreachable!()
+        };
+        let former = source.replica().ok_or("it runs no node")?.node().status().cluster;
+        source.stop().await;
+        sleep(SETTLING / 4).await;
+        cluster.write(newer).await?;
+        newer.stop().await;
+        wiped.kill();
+        wiped.replace_data(None);
+        for machine in [newer, wiped, source] {
+            machine.flags.borrow_mut().recover_from = Some((source.name(), former));
+            machine.start();
+            sleep(SETTLING / 20).await;
+        }
+        sleep(SETTLING / 2).await;
+        if cluster.leader().is_some() {
+            return Err("the cluster was recovered from the older log".into());
+        }
+        [source, newer].iter().for_each(|machine| machine.kill());
+        newer.volume.replace(Path::new(DATA).join("store"), None);
+        newer.start();
+        sleep(SETTLING / 20).await;
+        source.start();
+        cluster.is_lossless.set(false);
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        cluster.check_end(true).await
     })
 }
