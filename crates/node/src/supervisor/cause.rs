@@ -95,7 +95,7 @@ impl Cause {
             Cause::Unconfirmed(_) | Cause::Denied(Denial::WouldLoseQuorum) => vec![Start],
             Cause::SettingsDiffer => vec![CheckAddresses, CheckSettings],
             Cause::Unreachable => vec![Start, Rejoin],
-            Cause::NoLeader => vec![CheckAddresses],
+            Cause::NoLeader => vec![CheckAddresses, StopClone],
             Cause::NoQuorum(Outage { survivor: None, .. }) => vec![Start, CheckVolumes, RestoreBackup],
             Cause::NoQuorum(Outage {
                 survivor: Some((name, cluster)),
