@@ -19,7 +19,8 @@
 //! lists greet each other. A node that joined refuses every founder that its log has never listed.
 //!
 //! Only committed entries count as acknowledged, since a later leader may truncate the rest. Terms and
-//! indexes are compared only at a new boot, since a greeting shows them as of the start of the process.
+//! indexes are compared only at a new boot, since a greeting shows them as of the start of the process. A leader
+//! finds the loss of other entries later (`rollback`), and then revokes the peer's start.
 //!
 //! The file `peers`, all numbers little-endian: "quopeers", format version (4), cluster (8), this member (8),
 //! number of peers (4); of each peer id, incarnation, boot, nonce, term and index (8 each); CRC32C of
@@ -49,6 +50,8 @@ const FORMAT: u32 = 1;
 const RECORD: usize = 48;
 /// The most peers remembered. No cluster has as many.
 const MAX_PEERS: usize = 1024;
+/// Replaces the nonce of a revoked start. To every release, the peer's own nonce then shows a copy.
+const REVOKED: u64 = u64::MAX;
 
 /// What is known of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -211,6 +214,14 @@ impl KnownPeers {
         known.term = known.term.max(term);
         known.matched = known.matched.max(matched);
         news
+    }
+
+    /// Refuses a peer's recorded start, and those that follow from it, as a [`Refusal::Duplicate`]. Returns whether
+    /// that is new.
+    #[doc(hidden)]
+    pub fn revoke(&mut self, peer: NodeId) -> bool {
+        let known = self.peers.get_mut(&peer);
+        known.is_some_and(|known| std::mem::replace(&mut known.nonce, REVOKED) != REVOKED)
     }
 
     /// Removes the records of removed members, which are refused anyway. Returns whether there were any.

@@ -20,6 +20,7 @@
 //! | timers and their randomness | `timers` |
 //! | bytes: frames, greetings, entries, other records | `codec`, [`wire`], [`handshake`], [`entry`], [`stored`] |
 //! | what the peers have shown of their data directories, and which are refused | [`known_peers`] |
+//! | followers that have lost acknowledged entries | `rollback` |
 //! | new IDs for members that have lost their data | [`rejoin`] |
 //! | client sessions, for the state machines of both drivers | [`session`] |
 //! | sampled hashes of the members' states | [`divergence`] |
@@ -58,6 +59,8 @@ mod reads;
 pub mod rejoin;
 pub mod repair;
 mod retention;
+#[doc(hidden)]
+pub mod rollback;
 pub mod salvage;
 mod seen;
 pub mod session;

@@ -32,6 +32,7 @@ use crate::outbox::Outbox;
 use crate::proposals::Proposals;
 use crate::reads::Reads;
 use crate::retention;
+use crate::rollback::{Rollback, Rollbacks};
 use crate::snapshot::{REPAIR_TERM, incoming, outgoing};
 use crate::stalled_machine::StalledMachine;
 use crate::status::Status;
@@ -68,6 +69,7 @@ pub struct Node {
     incoming: incoming::Incoming,
     outgoing: outgoing::Outgoing,
     repairs: Repairs,
+    rollbacks: Rollbacks,
     /// `None` unless the driver has [enabled](Node::enable_history) it.
     history: Option<Box<Tracker>>,
     /// `None` unless the configuration has a witness.
@@ -125,6 +127,7 @@ impl Node {
             incoming: incoming::Incoming::new(start.restore.is_some()),
             outgoing: outgoing::Outgoing::new(&config),
             repairs: Repairs::default(),
+            rollbacks: Rollbacks::default(),
             history: None,
             witness: None,
             initial_witness: None,
@@ -151,6 +154,12 @@ impl Node {
         match event {
             Event::Wake => self.on_wake(),
             Event::Peer { from, message } => {
+                if !self
+                    .rollbacks
+                    .admit(&mut self.raft, from, &message, &mut self.out)
+                {
+                    return;
+                }
                 self.changes.levels.heard_from(from);
                 self.note_reach(from, &message);
                 if self.full_disk.has_room() {
@@ -174,7 +183,9 @@ impl Node {
                 self.full_disk.link_up(peer);
                 self.outgoing.link_up(self.now, peer, &mut self.out);
                 self.incoming.link_up(peer, &mut self.out);
-                self.raft.step(Input::Reachable(peer));
+                if self.rollbacks.of(&self.raft, peer).is_none() {
+                    self.raft.step(Input::Reachable(peer));
+                }
             }
             Event::LinkDown(peer) => {
                 self.note_connection(&event);
@@ -322,6 +333,13 @@ impl Node {
     /// Returns what the program's log should say about this node since the last call.
     pub fn take_notes(&mut self) -> Vec<Note> {
         self.raft.take_notes()
+    }
+
+    /// Returns a member that the driver must disconnect and [refuse](crate::known_peers::KnownPeers::revoke). It is
+    /// returned again if another of its messages arrives.
+    #[doc(hidden)]
+    pub fn take_rollback(&mut self) -> Option<Rollback> {
+        self.rollbacks.take()
     }
 
     /// When the next [`Event::Wake`] is due.

@@ -12,6 +12,7 @@ mod rejoin;
 mod repairs;
 mod replication;
 mod requests;
+mod rollbacks;
 mod snapshots;
 mod staging;
 mod steering;

@@ -10,7 +10,7 @@ use crate::message::{Priority, Round};
 /// A leader's view of one peer.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Progress {
-    /// The peer's log is known to equal the leader's up to here, durably. This never falls within a term.
+    /// The peer's log is known to equal the leader's up to here, durably. No input lowers it within a term.
     pub matched: Index,
     /// The next entry to send, above `matched`.
     pub next: Index,

@@ -96,6 +96,18 @@ impl Raft {
         self.core.priority = priority;
     }
 
+    /// As the leader, stops counting the acknowledgements of a peer that has lost them. The caller must drop that
+    /// peer's messages for the rest of the term.
+    #[doc(hidden)]
+    pub fn discount(&mut self, peer: NodeId) {
+        if let Role::Leader(leader) = &mut self.role
+            && let Some(peer) = leader.peers.get_mut(&peer)
+        {
+            (peer.matched, peer.active, peer.was_active) = (Index::ZERO, false, false);
+            peer.probe(peer.next, true);
+        }
+    }
+
     /// Hands out everything there is to do since the last call.
     pub fn take_effects(&mut self) -> Effects {
         let mut effects = Effects::default();
