@@ -5,6 +5,7 @@ use quorate_base::{LogId, NodeId, Term};
 use quorate_node::entry;
 use quorate_node::event::StreamId;
 use quorate_node::message::{PeerMessage, SnapshotOutcome};
+use quorate_node::rollback::is_challenge;
 use quorate_raft::{Body, Message, Raft};
 
 use super::log::chain;
@@ -21,6 +22,7 @@ impl Checker {
     ) -> Result<(), Violation> {
         match message {
             PeerMessage::Raft(message) => self.sent_raft(id, raft, to, message),
+            PeerMessage::Append { term, .. } if is_challenge(message) => self.check_term(id, raft, *term),
             PeerMessage::Append {
                 term, prev, entries, ..
             } => {
