@@ -49,7 +49,7 @@ pub(crate) struct Router {
     /// Signalled with each new `version`.
     pub(super) changed: Notify,
     pub(super) inquiries: Inquiries,
-    links: Links,
+    pub links: Links,
     metrics: Arc<Metrics>,
     batches: mpsc::UnboundedSender<Batch>,
     routes: Mutex<HashMap<GroupId, Route>>,
