@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use quorate_base::{Backoff, Index, NodeId};
 use quorate_node::PeerMessage;
 use quorate_node::event::Nanos;
+use quorate_node::rollback::is_challenge;
 use quorate_raft::{Body, Membership};
 
 /// A follower gets its messages at least this many times in a heartbeat interval, and at least this often.
@@ -161,6 +162,7 @@ impl Batching {
         let may_lag = self.may_lag.get(&to).is_some_and(|until| now < *until);
         let waits = !may_lag || peer.told < peer.wanted;
         let commit = match &message {
+            _ if is_challenge(&message) => peer.waits_for(Index::ZERO),
             PeerMessage::Append {
                 prev,
                 entries,

@@ -199,6 +199,18 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
+    /// Refuses the members that have lost acknowledged entries. A host's groups share one log, so the loss in one of
+    /// them means that the host may have forgotten votes in any.
+    pub(super) fn refuse_rollbacks(&mut self) {
+        while let Some(rollback) = self.node.take_rollback() {
+            let links = match &self.attachment {
+                Attachment::Root(root) => &root.links,
+                Attachment::Hosted(seat) => &seat.router.links,
+            };
+            links.refuse(self.attachment.public_id(rollback.member), rollback);
+        }
+    }
+
     /// Handles the removal of this node.
     pub(super) fn removed(&mut self, now: Nanos) {
         if self.attachment.seat().is_none() {

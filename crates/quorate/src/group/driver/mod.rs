@@ -283,6 +283,7 @@ impl<S: StateMachine> Driver<S> {
             }
             self.node.step(now, Event::Wake);
         }
+        self.refuse_rollbacks();
         self.maintain(now);
         self.machine.expire(now);
         self.replies.expire(now);

@@ -144,6 +144,17 @@ impl KnownPeersFile {
         }
     }
 
+    /// See [`KnownPeers::revoke`].
+    pub(crate) fn revoke(&self, peer: NodeId) -> bool {
+        let mut state = self.state();
+        let is_new = state.peers.revoke(peer);
+        if is_new {
+            state.version += 1;
+            state.soon = state.version;
+        }
+        is_new
+    }
+
     /// See [`KnownPeers::learn_members`].
     pub(crate) fn learn_members(&self, config: &Membership) {
         self.state().peers.learn_members(config);

@@ -16,6 +16,7 @@ use quorate_node::groups::Envelope;
 use quorate_node::handshake::{Certificate, Hello, Local, NodeInfo, Refusal, Welcome};
 use quorate_node::history::History;
 use quorate_node::message::PeerMessage;
+use quorate_node::rollback::Rollback;
 use quorate_raft::Membership;
 use tokio::sync::watch;
 use tracing::Instrument;
@@ -389,6 +390,26 @@ impl Links {
         let dialing = self.lock().dialing.clone();
         if let Some(dialing) = dialing {
             dialing.known_peers.note(peer, term, matched);
+        }
+    }
+
+    /// Disconnects a peer that has lost acknowledged entries. It dials again, and is refused.
+    pub(crate) fn refuse(&self, peer: NodeId, rollback: Rollback) {
+        let dialing = self.lock().dialing.clone();
+        // Protocol 1 leaves no record by which to refuse a peer.
+        let Some(dialing) = dialing.filter(|it| it.known_peers.knows(peer)) else {
+            return;
+        };
+        if dialing.known_peers.revoke(peer) {
+            tracing::warn!(
+                peer = %format_args!("{:x}", peer.0),
+                acknowledged = %rollback.acknowledged,
+                last = %rollback.last,
+                "rejecting a member that has lost acknowledged entries"
+            );
+        }
+        if let Some(link) = self.lock().peers.get(&peer) {
+            link.reconnect.notify_waiters();
         }
     }
 
