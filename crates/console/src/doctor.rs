@@ -9,6 +9,7 @@ mod clients;
 mod conditions;
 mod conflicts;
 mod consensus;
+mod failover;
 mod history;
 mod latency;
 mod repairs;
@@ -34,6 +35,8 @@ use quorate_replica::{Caller, Reporter};
 
 use crate::cluster::health::{names, reports};
 use crate::{Console, Context, Error};
+use failover::Probe;
+pub(crate) use failover::{PingQuestion, ProbeQuestion};
 use history::History;
 use vitals::Vitals;
 pub(crate) use vitals::VitalsQuestion;
@@ -75,6 +78,7 @@ struct Evidence {
     cluster: Cluster,
     /// Of the members that have answered.
     vitals: BTreeMap<Id, Vitals>,
+    probes: BTreeMap<Id, Probe>,
     history: History,
     upgrade: Option<Upgrade>,
     witness: Witness,
@@ -162,13 +166,18 @@ impl Console {
 
 async fn gather(ctx: &Context) -> Result<Evidence, Error> {
     let root = ctx.root().await?;
-    let (cluster, vitals, upgrade, witness) = tokio::join!(
-        crate::cluster::cluster(ctx, ClusterRequest {}),
+    let probed = async {
+        let cluster = crate::cluster::cluster(ctx, ClusterRequest {}).await?;
+        let probes = failover::probe(&ctx.console, &root, &cluster).await;
+        Ok::<_, Error>((cluster, probes))
+    };
+    let (probed, vitals, upgrade, witness) = tokio::join!(
+        probed,
         ctx.console.ask_all(&root, VitalsQuestion {}),
         crate::upgrade::upgrade(ctx, UpgradeRequest {}),
         crate::witness::witness(ctx, WitnessRequest { check: true }),
     );
-    let cluster = cluster?;
+    let (cluster, probes) = probed?;
     let answers = vitals.answers.into_iter();
     let vitals: BTreeMap<Id, Vitals> = answers.map(|(member, it)| (Id(member.id.0), it)).collect();
     let own = vitals.get(&cluster.responder);
@@ -177,6 +186,7 @@ async fn gather(ctx: &Context) -> Result<Evidence, Error> {
     Ok(Evidence {
         cluster,
         vitals,
+        probes,
         history,
         upgrade: upgrade.ok(),
         witness: witness?,
@@ -212,7 +222,7 @@ fn diagnose(evidence: &Evidence) -> Examination {
     findings.sort_by_key(|it| Reverse(it.finding.severity));
     Examination {
         advice: findings,
-        tolerated_failures: consensus::tolerance(evidence).max(0).cast_unsigned(),
+        tolerated_failures: consensus::tolerance(evidence).failures,
     }
 }
 

@@ -131,6 +131,8 @@ impl Console {
                 self.answer_as::<witness::WitnessQuestion<true>>(root, json).await
             }
             doctor::VitalsQuestion::NAME => self.answer_as::<doctor::VitalsQuestion>(root, json).await,
+            doctor::ProbeQuestion::NAME => self.answer_as::<doctor::ProbeQuestion>(root, json).await,
+            doctor::PingQuestion::NAME => self.answer_as::<doctor::PingQuestion>(root, json).await,
             events::EventsQuestion::NAME => self.answer_as::<events::EventsQuestion>(root, json).await,
             activity::TopQuestion::NAME => self.answer_as::<activity::TopQuestion>(root, json).await,
             history::DeletionsQuestion::NAME => {

@@ -84,6 +84,12 @@ pub(crate) fn voter_sets(cluster: &Cluster) -> Vec<Vec<Id>> {
     [raft.voters.clone()].into_iter().chain(outgoing).collect()
 }
 
+/// Whether a member runs, and the leader does not report that it lacks a connection to it.
+pub(crate) fn is_with_leader(cluster: &Cluster, id: Id) -> bool {
+    let leader = leaders_report(cluster);
+    is_running(cluster, id) && leader.is_none_or(|it| it.id == id || it.raft.connected.contains(&id))
+}
+
 /// How many more voters can fail before the quorum is lost. It is negative if too many have failed. If the
 /// leader has reported, a voter counts only while the leader is connected to it.
 pub(crate) fn margin(cluster: &Cluster) -> isize {
@@ -92,14 +98,10 @@ pub(crate) fn margin(cluster: &Cluster) -> isize {
 
 /// Like [`margin`], if some running members do not count.
 pub(crate) fn margin_without(cluster: &Cluster, is_excluded: impl Fn(Id) -> bool) -> isize {
-    let leader = leaders_report(cluster);
-    let counts = |id: Id| {
-        is_running(cluster, id) && leader.is_none_or(|it| it.id == id || it.raft.connected.contains(&id))
-    };
     let margins = voter_sets(cluster).into_iter().map(|voters| {
         let running = voters
             .iter()
-            .filter(|id| counts(**id) && !is_excluded(**id))
+            .filter(|id| is_with_leader(cluster, **id) && !is_excluded(**id))
             .count();
         running.cast_signed() - (voters.len() / 2 + 1).cast_signed()
     });

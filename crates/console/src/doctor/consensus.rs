@@ -4,13 +4,15 @@ use quorate::Remedy::{CheckAddresses, RecoverOffline, Start};
 use quorate_admin::cluster::{Cluster, Contact, Member, Replication};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
-use super::{Check, Evidence, counted, duration, on_each, repairs};
-use crate::cluster::health::{leaders_report, margin, margin_without, name, names, reports, voter_sets};
+use super::{Check, Evidence, counted, duration, failover, on_each, repairs};
+use crate::cluster::health::{
+    alarms, leaders_report, margin, margin_without, name, names, reports, voter_sets,
+};
 
 /// A member lags if it is more than this many entries behind the leader.
 const MAX_LAG: u64 = 10_000;
 /// A state machine is stuck if it has applied nothing for this long.
-const STUCK_MS: u64 = 10_000;
+pub(super) const STUCK_MS: u64 = 10_000;
 
 const START_OR_REPLACE: &str = "Start each member that is down; its log says why it stopped. If its \
                                 data is lost, start it with `--auto-rejoin`. If its host is lost, use \
@@ -18,13 +20,41 @@ const START_OR_REPLACE: &str = "Start each member that is down; its log says why
 const CHECK_NETWORK: &str = "Check the peer URLs in `quorate member list`, the firewall, and both \
                              members' logs for TLS errors.";
 
-/// How many more voters can fail before puts stop. It is negative if they have stopped.
-pub(super) fn tolerance(evidence: &Evidence) -> isize {
+/// How many more voters can fail before puts stop.
+#[derive(Default)]
+pub(super) struct Tolerance {
+    /// If every running voter with disk space does its part. It is negative if there are too few.
+    at_best: isize,
+    /// What the evidence supports. Only this is promised.
+    pub failures: usize,
+    /// The reasons for a difference, as sentences.
+    doubts: Vec<String>,
+}
+
+pub(super) fn tolerance(evidence: &Evidence) -> Tolerance {
     let cluster = &evidence.cluster;
     if !cluster.has_quorum {
-        return -1;
+        return Tolerance::default();
     }
-    margin_without(cluster, |id| evidence.is_disk_full(id)) + isize::from(evidence.witness.has_vote)
+    let at_best =
+        margin_without(cluster, |id| evidence.is_disk_full(id)) + isize::from(evidence.witness.has_vote);
+    // Half of the voters can go on with a witness, even if they are cut off from the others.
+    let (margin, doubts) = if at_best <= 0 || evidence.witness.has_vote {
+        (at_best, Vec::new())
+    } else if !alarms(cluster).is_empty() {
+        (0, vec!["An alarm already stops puts.".to_owned()])
+    } else {
+        let unreliable = failover::unreliable(evidence);
+        let margin = margin_without(cluster, |id| {
+            evidence.is_disk_full(id) || unreliable.contains_key(&id)
+        });
+        (margin, unreliable.into_values().collect())
+    };
+    Tolerance {
+        at_best,
+        failures: margin.max(0).cast_unsigned(),
+        doubts,
+    }
 }
 
 pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
@@ -48,12 +78,20 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     let votes = |member: &Member| sets.iter().any(|voters| voters.contains(&member.id));
     let voters = sets[0].len();
     let full = names(cluster, |it| evidence.is_disk_full(it.id) && votes(it));
-    let margin = tolerance(evidence);
+    let Tolerance {
+        at_best: margin,
+        failures,
+        doubts,
+    } = tolerance(evidence);
     let tolerated = match margin {
         ..0 => "Puts need a majority of the voters with disk space".to_owned(),
         0 if full.is_some() => "One more failure stops puts".to_owned(),
         0 => "One more failure stops the cluster".to_owned(),
-        _ => format!("The cluster tolerates {}", counted(margin as u64, "more failure")),
+        _ if failures == 0 => "One more failure may stop the cluster".to_owned(),
+        _ => format!(
+            "The cluster tolerates {}",
+            counted(failures as u64, "more failure")
+        ),
     };
     let severity = if margin <= 0 { Critical } else { Warning };
     let full = full.map(|full| format!("A full disk has put {full} out of service. "));
@@ -85,6 +123,12 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
         let fix = "Use an odd number of voters, or add a witness: see `quorate member add` and `quorate witness add`.";
         check.add(Info, message, fix);
     }
+    if !doubts.is_empty() {
+        let message = format!("{} {tolerated}.", doubts.join(" "));
+        let fix = "See the other findings, and stop no member meanwhile. If this lasts, check the members' logs, \
+                   their peer URLs and the network.";
+        check.advise(Warning, message, fix, [(CheckAddresses, None)]);
+    }
     if let Some(down) = names(cluster, |it| is_down(it) && !votes(it)) {
         let fix = "Start each member that is down, or use `quorate member remove`. If it is running, check its \
                    peer URL and the network.";
@@ -98,7 +142,7 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     }
     // Every voter was found to be running, with or without a report.
     check.unchecked = None;
-    let failures = counted(margin.max(0) as u64, "failure");
+    let failures = counted(failures as u64, "failure");
     check.pass(format!(
         "{voters} voters are running; the cluster tolerates {failures}."
     ));

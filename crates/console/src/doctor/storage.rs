@@ -10,7 +10,7 @@ use crate::cluster::health::{alarms, leaders_report, name, names, reports};
 const QUOTA_WARNING_PERCENT: u64 = 80;
 const QUOTA_CRITICAL_PERCENT: u64 = 95;
 const DISK_WARNING_BYTES: u64 = 1_000_000_000;
-const DISK_CRITICAL_BYTES: u64 = 200_000_000;
+pub(super) const DISK_CRITICAL_BYTES: u64 = 200_000_000;
 /// The most old revisions in a store that has never been compacted.
 const MAX_UNCOMPACTED: i64 = 100_000;
 /// The most old revisions in a store that clients compact. Kubernetes keeps up to ten minutes of them.

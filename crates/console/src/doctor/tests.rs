@@ -7,8 +7,10 @@ use quorate_admin::cluster::{
 };
 use quorate_admin::doctor::Severity::{self, Critical, Info, Ok, Unknown, Warning};
 use quorate_admin::doctor::{Diagnosis, Finding};
+use quorate_admin::repair::RepairState;
 use quorate_admin::upgrade::{Upgrade, UpgradeState};
 
+use super::failover::Probe;
 use super::history::History;
 use super::vitals::Vitals;
 use super::{Advice, CHECKS, Evidence, diagnose};
@@ -108,6 +110,7 @@ impl Scene {
                 self.witness.clone(),
             ),
             vitals: reporting.map(|it| (it.id, vitals(it.id))).collect(),
+            probes: Default::default(),
             history: self.history.clone(),
             upgrade: Some(self.upgrade.clone()),
         }
@@ -388,14 +391,55 @@ fn a_learner_that_is_down_does_not_reduce_the_margin() {
 }
 
 #[test]
-fn a_one_way_connection_is_found_and_costs_margin_only_at_the_leader() {
+fn a_one_way_connection_is_found_and_is_critical_only_at_the_leader() {
     let mut members = healthy(3);
     report(&mut members, 2).raft.connected = vec![Id(1)];
     let message = worst("connections", &members).message;
     assert_eq!(message, "n2 has no connection to a running member: n3.");
-    assert_eq!(worst("quorum", &members).severity, Ok);
+    assert_eq!(worst("quorum", &members).severity, Warning);
     report(&mut members, 1).raft.connected = vec![Id(2)];
     assert_eq!(worst("quorum", &members).severity, Critical);
+}
+
+#[test]
+fn a_voter_that_could_not_carry_on_does_not_count() {
+    fn vitals(evidence: &mut Evidence) -> &mut Vitals {
+        evidence.vitals.get_mut(&Id(2)).unwrap()
+    }
+    fn probe(evidence: &mut Evidence) -> &mut Probe {
+        evidence.probes.get_mut(&Id(2)).unwrap()
+    }
+    let defects: [fn(&mut Evidence); 11] = [
+        |it| probe(it).is_current = false,
+        |it| probe(it).unreachable = vec![Id(3), Id(4), Id(5)],
+        |it| vitals(it).is_joining = true,
+        |it| vitals(it).suspect = Some(true),
+        |it| vitals(it).corrupt_block = Some(true),
+        |it| vitals(it).repairs.as_mut().unwrap().state = RepairState::Rebuilding,
+        |it| drop(it.vitals.remove(&Id(2))),
+        |it| report(&mut it.cluster.members, 2).raft.restoring = true,
+        |it| report(&mut it.cluster.members, 2).apply_stalled_ms = 10_000,
+        |it| report(&mut it.cluster.members, 2).store.disk_free_bytes = Some(0),
+        |it| silence(&mut it.cluster.members, 2, Contact::Indirect),
+    ];
+    for (size, left, verdict) in [
+        (3, 0, "may stop the cluster."),
+        (5, 1, "tolerates 1 more failure."),
+    ] {
+        for (number, defect) in defects.iter().enumerate() {
+            let mut evidence = Scene::of(&healthy(size)).evidence();
+            evidence.probes.entry(Id(2)).or_default().is_current = true;
+            assert_eq!(diagnose(&evidence).tolerated_failures, left + 1);
+            defect(&mut evidence);
+            assert_eq!(diagnose(&evidence).tolerated_failures, left, "defect {number}");
+            let mut findings = diagnosis_of(&evidence).findings.into_iter();
+            let message = findings.find(|it| it.check == "quorum").unwrap().message;
+            assert!(message.contains("n2") && message.ends_with(verdict), "{message}");
+        }
+    }
+    expect("quorum", &[("CORRUPT", Warning)], |it, alarm| {
+        it.store.alarms = vec![alarm.into()]
+    });
 }
 
 #[test]
