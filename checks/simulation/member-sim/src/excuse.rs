@@ -20,6 +20,8 @@ pub enum Excuse {
     JoinedTwin,
     /// A half that ran on the witness was rolled back, with the only copy of its writes.
     RolledBackHalf,
+    /// A voter finds a fault of its disk only after `doctor` has counted it.
+    LatentFault,
     /// Another event has interrupted the recovery of a group, so its survivors are unknown.
     InterruptedRecovery,
     /// Not an impossibility, but the known failure of this script, which is too frequent to list by seed. The case goes
@@ -35,7 +37,7 @@ impl Excuse {
             Excuse::Preempted => 20,
             Excuse::NotYetCompared | Excuse::Listed(_) => 13,
             Excuse::NotOutvoted | Excuse::LogTruncated | Excuse::DeletedFiles => 10,
-            Excuse::UnrefusableClone | Excuse::InterruptedRecovery => 3,
+            Excuse::UnrefusableClone | Excuse::InterruptedRecovery | Excuse::LatentFault => 3,
             Excuse::JoinedTwin | Excuse::RolledBackHalf => 1,
         };
         (4 * cases * percent / 100).clamp(1, 4 + cases * percent / 100)
