@@ -6,8 +6,8 @@ use std::fmt::Debug;
 use crate::server::{self, Case, SCRIPTS};
 use crate::{Excuse, KnownFailures, Run, groups};
 
-/// The campaigns whose seeds enumerate pairs of faults. Each of the [`SCRIPTS`] is a campaign too.
-pub const MATRICES: [&str; 4] = ["servers", "witness", "tiny", "groups"];
+/// The campaigns whose seeds choose combinations of faults. Each of the [`SCRIPTS`] is a campaign too.
+pub const MATRICES: [&str; 5] = ["servers", "witness", "tiny", "triples", "groups"];
 
 type Cap<'a> = &'a dyn Fn(Excuse, u64) -> u64;
 
@@ -32,6 +32,7 @@ fn run_seed(name: &str, seed: u64) -> (String, Run<String>) {
         "servers" => servers(server::run, Case::of(seed)),
         "witness" => servers(server::run, Case::with_witness(seed)),
         "tiny" => servers(server::run_tiny, Case::of(seed)),
+        "triples" => servers(server::run, Case::triple(seed)),
         "groups" => {
             let case = groups::Case::of(seed);
             (case.to_string(), groups::run(case, seed).map(outcome))
@@ -80,7 +81,9 @@ pub fn run(name: &str, seeds: impl IntoIterator<Item = u64>, cap: Cap, prints_lo
             *tally.excuses.entry(excuse).or_default() += 1;
         }
     }
-    tally.report(cap)
+    // The caps follow from how often a fault is one of two.
+    let faults = if name == "triples" { 3 } else { 2 };
+    tally.report(&|excuse, cases| cap(excuse, cases * faults / 2))
 }
 
 #[derive(Default)]

@@ -9,6 +9,7 @@ const USAGE: &str = "usage: quorate-member-sim CAMPAIGN FIRST_SEED COUNT
 One seed prints its log. The first 15680 seeds of `servers`, and the first 3872
 of `groups`, have every case once. `witness` has the cases of `servers`, with two
 or four voters, and `tiny` has them with tiny caches, buffers and thresholds.
+`triples` has three random faults for each seed.
 The other campaigns are scripts. A case must fail if checks/known-failures.txt
 lists it, and pass otherwise.
 

@@ -1,4 +1,4 @@
-//! Pairs of faults against a cluster of key-value servers.
+//! Pairs and triples of faults against a cluster of key-value servers.
 
 mod case;
 mod checks;
@@ -12,6 +12,7 @@ mod reproducers;
 #[cfg(test)]
 mod scripts;
 mod serve;
+mod tolerance;
 mod witness;
 
 use std::time::Duration;
@@ -23,7 +24,7 @@ pub use operator::Remedy;
 pub use reproducers::SCRIPTS;
 
 use crate::world::{Access, Run, World, beside};
-use cluster::{Cluster, HOME, machines};
+use cluster::{Cluster, HOME, Machines, machines};
 use faults::Faults;
 use serve::Flags;
 
@@ -61,7 +62,7 @@ fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
             witness,
             ..Flags::default()
         };
-        let has_learner = case.faults.iter().any(|(_, target)| *target == Target::Learner);
+        let has_learner = case.all_faults().any(|(_, target)| target == Target::Learner);
         let cluster = Cluster::new(
             world,
             machines(world, HOME, case.voters + usize::from(has_learner), &flags),
@@ -77,29 +78,41 @@ fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
             if case.has_witness() {
                 beside(strike(&cluster, &faults, case), cluster.disturb()).await?;
                 cluster.calm();
+            } else if case.has_partitions {
+                beside(strike(&cluster, &faults, case), cluster.partition_repeatedly()).await?;
+                cluster.partition(&[]);
             } else {
                 strike(&cluster, &faults, case).await?;
             }
-            heal(&cluster).await
+            let remedies = heal(&cluster).await?;
+            cluster.check_tolerance().await?;
+            Ok(remedies)
         };
         beside(scenario, beside(cluster.client(), cluster.client())).await
     })
 }
 
-async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) -> Result<(), String> {
+/// Waits for the moment of the next fault, and may end the previous one.
+async fn between_faults<'a>(
+    cluster: &Cluster<'a>,
+    faults: &Faults<'a, '_>,
+    previous: Fault,
+    struck: &Machines<'a>,
+    overlaps: bool,
+) -> Result<(), String> {
     let world = cluster.world;
-    world.pause(1000..4000).await;
-    let [(first, target), (second, second_target)] = case.faults;
-    let struck = faults.choose(target, &Vec::new());
-    faults.inject(first, &struck).await?;
     let ends_early = world.coin();
     if ends_early {
         world.pause(500..10_000).await;
         cluster.check().await?;
-        faults.end(first, &struck).await;
+        faults.end(previous, struck).await;
     }
-    if case.overlaps {
-        if matches!(first, Fault::CorruptStore | Fault::CorruptLog | Fault::Diverged) && world.coin() {
+    if overlaps {
+        if matches!(
+            previous,
+            Fault::CorruptStore | Fault::CorruptLog | Fault::Diverged
+        ) && world.coin()
+        {
             beside(world.pause_during_activity(), cluster.scrub()).await;
         } else {
             world.pause_during_activity().await;
@@ -108,26 +121,45 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
         // The cluster need not be healthy: a fault may last, or be beyond repair.
         let _ = cluster.wait_until_healthy(&cluster.members, SETTLING / 2).await;
         cluster.check().await?;
+        cluster.check_tolerance().await?;
     }
-    let struck_again = faults.choose(second_target, &struck);
-    faults.inject(second, &struck_again).await?;
-    for _ in 0..3 {
+    Ok(())
+}
+
+async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) -> Result<(), String> {
+    let world = cluster.world;
+    world.pause(1000..4000).await;
+    let mut injected = Vec::new();
+    let mut struck = Vec::new();
+    for (fault, target) in case.all_faults() {
+        if let Some((previous, _)) = injected.last() {
+            between_faults(cluster, faults, *previous, &struck, case.overlaps).await?;
+        }
+        struck = faults.choose(target, &struck);
+        faults.inject(fault, &struck).await?;
+        injected.push((fault, struck.clone()));
+    }
+    let doctors_turn = world.rng().below(3);
+    for turn in 0..3 {
         world.pause(200..4000).await;
         cluster.check().await?;
-        if first == Fault::Diverged
-            && second != Fault::Diverged
+        if let [(Fault::Diverged, struck), later @ ..] = &injected[..]
+            && later.iter().all(|(fault, _)| *fault != Fault::Diverged)
             && struck.len() == 1
             && case.voters > 2
             && !case.has(Fault::Recovery)
         {
             cluster.check_rejoins_were_confirmed(&struck[0]).await?;
         }
+        if turn == doctors_turn {
+            cluster.check_tolerance().await?;
+        }
     }
     // Other faults last until a member names them.
-    for (fault, struck) in [(first, &struck), (second, &struck_again)] {
+    for (fault, struck) in injected {
         // A volume that never returns is the fault `Wiped`.
         if fault == Fault::Unmounted || world.coin() {
-            faults.end(fault, struck).await;
+            faults.end(fault, &struck).await;
         }
     }
     Ok(())

@@ -82,6 +82,8 @@ mod servers {
             overlaps,
             auto_rejoin: true,
             voters: 3,
+            third: None,
+            has_partitions: false,
         };
         seeds
             .into_iter()
@@ -102,6 +104,11 @@ mod servers {
     #[test]
     fn pairs_of_faults_with_tiny_limits() {
         check("tiny", Seeds::new(4, 0).all());
+    }
+
+    #[test]
+    fn triples_of_faults() {
+        check("triples", Seeds::new(0, short_or_full(2, 50)).all());
     }
 
     #[test]
@@ -145,6 +152,8 @@ mod servers {
                 overlaps: false,
                 auto_rejoin: true,
                 voters: 3,
+                third: None,
+                has_partitions: false,
             };
             let mut log = Vec::new();
             let has_rejoined = |log: &[String]| {

@@ -1,8 +1,8 @@
-//! The pairs of faults, and their numbering.
+//! The pairs and triples of faults, and their numbering.
 
 use std::fmt;
 
-use quorate_test_cluster::parts::rng::mix;
+use quorate_test_cluster::parts::rng::{Rng, mix};
 
 use super::cluster::VOTERS;
 
@@ -82,7 +82,7 @@ pub enum Target {
     Learner,
     /// Two voters, or sometimes three.
     Majority,
-    /// The members that the first fault has struck.
+    /// The members that the previous fault has struck.
     Same,
 }
 
@@ -101,7 +101,11 @@ impl Target {
 pub struct Case {
     /// The faults, in order.
     pub faults: [(Fault, Target); 2],
-    /// The second fault strikes while the members react to the first.
+    /// One more fault after those.
+    pub third: Option<(Fault, Target)>,
+    /// Partitions come and go during the faults. A cluster with a witness has its own instead.
+    pub has_partitions: bool,
+    /// Each fault strikes while the members react to the previous one.
     pub overlaps: bool,
     /// Whether the members have `--auto-rejoin`.
     pub auto_rejoin: bool,
@@ -128,6 +132,8 @@ impl Case {
                 (fault(pair / 14), Target::ALL[variant % 4]),
                 (fault(pair % 14), Target::ALL[variant / 4 % 5]),
             ],
+            third: None,
+            has_partitions: mix(!seed).is_multiple_of(4),
             overlaps: variant / 20 % 2 == 1,
             auto_rejoin: variant / 40 == 1,
             voters: VOTERS,
@@ -148,9 +154,23 @@ impl Case {
         };
         Case {
             faults: Case::of(seed).faults.map(replace),
+            has_partitions: false,
             voters: if mix(seed).is_multiple_of(3) { 4 } else { 2 },
             ..Case::of(seed)
         }
+    }
+
+    /// A random case with three faults.
+    pub fn triple(seed: u64) -> Case {
+        let mut rng = Rng::new(mix(seed));
+        Case {
+            third: Some((rng.pick(&Fault::ALL), rng.pick(&Target::ALL))),
+            ..Case::of(rng.word())
+        }
+    }
+
+    pub(super) fn all_faults(&self) -> impl Iterator<Item = (Fault, Target)> {
+        self.faults.into_iter().chain(self.third)
     }
 
     pub(super) fn has_witness(&self) -> bool {
@@ -158,18 +178,20 @@ impl Case {
     }
 
     pub(super) fn has(&self, fault: Fault) -> bool {
-        self.faults.iter().any(|(own, _)| *own == fault)
+        self.all_faults().any(|(own, _)| own == fault)
     }
 }
 
 impl fmt::Display for Case {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [(first, on), (second, then_on)] = self.faults;
+        let faults = Vec::from_iter(self.all_faults().map(|(fault, on)| format!("{fault:?}({on:?})")));
         let when = if self.overlaps { "meanwhile" } else { "later" };
         let flag = if self.auto_rejoin { "with" } else { "without" };
+        let faults = faults.join(&format!(", {when} "));
+        let partitions = if self.has_partitions { ", partitions" } else { "" };
         write!(
             f,
-            "{first:?}({on:?}), {when} {second:?}({then_on:?}), {flag} --auto-rejoin, {} voters",
+            "{faults}, {flag} --auto-rejoin, {} voters{partitions}",
             self.voters
         )
     }
@@ -183,7 +205,11 @@ mod tests {
 
     #[test]
     fn the_seeds_enumerate_all_cases() {
-        let cases: BTreeSet<String> = (0..Case::COUNT).map(|seed| Case::of(seed).to_string()).collect();
+        let case = |seed| Case {
+            has_partitions: false,
+            ..Case::of(seed)
+        };
+        let cases: BTreeSet<String> = (0..Case::COUNT).map(|seed| case(seed).to_string()).collect();
         assert_eq!(cases.len() as u64, Case::COUNT);
         let pairs = (1000..1000 + Case::PAIRS).map(|seed| Case::of(seed).faults.map(|(fault, _)| fault));
         assert_eq!(BTreeSet::from_iter(pairs).len() as u64, Case::PAIRS);

@@ -46,6 +46,10 @@ pub struct Cluster<'a> {
     pub ledger: Ledger,
     /// Whether the faults so far are within Raft's assumptions, so that no acknowledged write may be missing.
     pub is_lossless: Cell<bool>,
+    /// The labels of the members in whose files a fault has changed bytes.
+    pub corrupted: RefCell<BTreeSet<String>>,
+    /// No partition begins or ends while this is locked.
+    pub topology: tokio::sync::Mutex<()>,
 }
 
 fn address(number: usize) -> String {
@@ -87,6 +91,8 @@ impl<'a> Cluster<'a> {
             is_comparison_due: Cell::default(),
             ledger: Ledger::default(),
             is_lossless: Cell::new(true),
+            corrupted: RefCell::default(),
+            topology: Default::default(),
         }
     }
 

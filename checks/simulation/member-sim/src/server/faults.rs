@@ -32,8 +32,8 @@ pub struct Faults<'a, 'b> {
     old_copies: Vec<Option<Tree>>,
     /// The voters that have lost data.
     forgetful: RefCell<BTreeSet<String>>,
-    /// The previous fault, and its targets.
-    earlier: RefCell<Option<(Fault, Machines<'a>)>>,
+    /// The previous faults, and their targets.
+    earlier: RefCell<Vec<(Fault, Machines<'a>)>>,
 }
 
 impl<'a, 'b> Faults<'a, 'b> {
@@ -62,8 +62,8 @@ impl<'a, 'b> Faults<'a, 'b> {
         cluster.bootstrap(&strangers).await
     }
 
-    /// `first` has the members that the first fault has struck.
-    pub fn choose(&self, target: Target, first: &Machines<'a>) -> Machines<'a> {
+    /// `previous` has the members that the previous fault has struck.
+    pub fn choose(&self, target: Target, previous: &Machines<'a>) -> Machines<'a> {
         let (cluster, rng) = (self.cluster, &mut *self.cluster.world.rng());
         let mut voters = cluster.voters().to_vec();
         rng.shuffle(&mut voters);
@@ -82,34 +82,37 @@ impl<'a, 'b> Faults<'a, 'b> {
                 2
             }]
                 .to_vec(),
-            Target::Same => first.clone(),
+            Target::Same => previous.clone(),
         }
     }
 
-    /// Fails if the fault cannot be injected, unless the previous one explains that.
+    /// Fails if the fault cannot be injected, unless a previous one explains that.
     pub async fn inject(&self, fault: Fault, targets: &Machines<'a>) -> Result<(), String> {
         self.cluster.compared.take();
         self.carry_out(fault, targets).await?;
-        self.earlier.replace(Some((fault, targets.clone())));
+        self.earlier.borrow_mut().push((fault, targets.clone()));
+        if matches!(fault, Fault::CorruptStore | Fault::CorruptLog | Fault::Diverged) {
+            let labels = targets.iter().map(|machine| machine.label.clone());
+            self.cluster.corrupted.borrow_mut().extend(labels);
+        }
         Ok(())
     }
 
     fn missed(&self, fault: Fault, machine: &Machine<'a>, error: &io::Error) -> Result<(), String> {
         use Fault::*;
         let miss = format!("cannot inject {fault:?} into {}: {error}", machine.label);
-        let Some((earlier, targets)) = &*self.earlier.borrow() else {
-            return Err(miss);
-        };
-        let was_struck = targets.iter().any(|target| target.label == machine.label);
-        let is_explained = match (error.kind(), earlier) {
-            // Alarms and recoveries affect all members.
-            (ALARM, _) => matches!(earlier, FullDisk | Diverged),
-            (io::ErrorKind::NotFound, Recovery) => true,
-            (_, Recovery) => fault == Recovery,
-            // A member that was killed may never have written its store.
-            (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade) => was_struck && fault == Diverged,
-            _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
-        };
+        let is_explained = self.earlier.borrow().iter().any(|(earlier, targets)| {
+            let was_struck = targets.iter().any(|target| target.label == machine.label);
+            match (error.kind(), earlier) {
+                // Alarms and recoveries affect all members.
+                (ALARM, _) => matches!(earlier, FullDisk | Diverged),
+                (io::ErrorKind::NotFound, Recovery) => true,
+                (_, Recovery) => fault == Recovery,
+                // A member that was killed may never have written its store.
+                (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade) => was_struck && fault == Diverged,
+                _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
+            }
+        });
         self.cluster.world.missed(miss, is_explained)
     }
 
@@ -329,6 +332,37 @@ impl<'a, 'b> Faults<'a, 'b> {
 }
 
 impl<'a> Cluster<'a> {
+    /// Cuts one member off at a time, from all others or from one, for as long as it is polled.
+    pub async fn partition_repeatedly<T>(&self) -> T {
+        loop {
+            self.world.pause(500..8000).await;
+            let mut members = self.members.clone();
+            self.world.rng().shuffle(&mut members);
+            drop(self.topology.lock().await);
+            if self.world.coin() {
+                self.partition(&members[..1]);
+            } else {
+                self.cut_link(&members[0], &members[1]);
+            }
+            self.world.pause(1000..10_000).await;
+            drop(self.topology.lock().await);
+            self.partition(&[]);
+        }
+    }
+
+    /// Drops the traffic between two members. The other members reach both.
+    pub fn cut_link(&self, one: &Machine<'a>, other: &Machine<'a>) {
+        let (world, ends) = (self.world, [&one.address, &other.address]);
+        world
+            .journal
+            .log("fault", &format!("partition: between {ends:?}"));
+        let addresses = self.members.iter().map(|machine| machine.address.clone());
+        let bridges = addresses.filter(|address| !ends.contains(&address)).collect();
+        world
+            .network
+            .partition_except([one.address.clone()].into(), bridges);
+    }
+
     /// Makes a member's address lead to its twin, and the twin's to the member; or ends that.
     pub fn cross_routes(&self, machine: &Machine<'a>, is_crossed: bool) {
         let has_joined = self.members.iter().any(|member| self.has_joined_twin(member));

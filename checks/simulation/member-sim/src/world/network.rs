@@ -37,6 +37,8 @@ pub struct Network {
     routes: Mutex<BTreeMap<(Site, String), Site>>,
     /// The addresses on one side of a partition.
     apart: Mutex<BTreeSet<String>>,
+    /// The addresses that reach both sides.
+    bridges: Mutex<BTreeSet<String>>,
 }
 
 /// A process's [`Transport`].
@@ -91,6 +93,7 @@ impl Network {
             ports: Mutex::default(),
             routes: Mutex::default(),
             apart: Mutex::default(),
+            bridges: Mutex::default(),
         }
     }
 
@@ -118,15 +121,21 @@ impl Network {
 
     /// Drops all traffic between these addresses and the others. An empty set ends the partition.
     pub fn partition(&self, apart: BTreeSet<String>) {
+        self.partition_except(apart, BTreeSet::new());
+    }
+
+    /// A partial partition, in which `bridges` still reach both sides.
+    pub fn partition_except(&self, apart: BTreeSet<String>, bridges: BTreeSet<String>) {
         *lock(&self.apart) = apart;
+        *lock(&self.bridges) = bridges;
         for port in lock(&self.ports).values().filter_map(Weak::upgrade) {
             port.disconnect_from(DEAD_AFTER, |other| self.separates(&port.address, other));
         }
     }
 
     pub fn separates(&self, one: &str, other: &str) -> bool {
-        let apart = lock(&self.apart);
-        apart.contains(one) != apart.contains(other)
+        let (apart, bridges) = (lock(&self.apart), lock(&self.bridges));
+        apart.contains(one) != apart.contains(other) && !bridges.contains(one) && !bridges.contains(other)
     }
 
     fn find(&self, site: Site, address: &str) -> Option<Arc<Port>> {

@@ -1,0 +1,205 @@
+//! Tests the claim of `doctor` that the cluster tolerates a failure, by causing one.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use quorate_admin::repair::RepairState;
+use quorate_replica::Lifecycle;
+use tokio::time::{Instant, sleep};
+
+use super::cluster::{Cluster, Machines, report};
+use super::doctor::examine;
+use super::machine::Machine;
+use crate::Excuse;
+
+/// Enough for several elections.
+const FAILOVER: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+fn is_ready(machine: &Machine<'_>) -> bool {
+    machine
+        .replica()
+        .is_some_and(|it| it.common().lifecycle() == Lifecycle::Ready)
+}
+
+/// Whether a member knows of no fault of its disk. This does not rely on the rules of `doctor`.
+async fn seems_intact(machine: &Machine<'_>) -> bool {
+    is_ready(machine)
+        && machine.replica().is_some_and(|it| !it.common().is_disk_full())
+        && report(machine)
+            .await
+            .is_some_and(|it| it.state == RepairState::Healthy)
+}
+
+impl<'a> Cluster<'a> {
+    /// Tests the claim of a random member on a random voter. Clusters with a witness are not tested.
+    pub async fn check_tolerance(&self) -> Result<(), String> {
+        let responder = self.world.rng().pick(&self.members);
+        let victim = self.world.rng().pick(self.voters());
+        // A member that has joined its twin describes that cluster.
+        if responder.flags.borrow().witness.is_none() && !self.has_joined_twin(&responder) {
+            self.check_claim(&responder, &victim).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns whether `doctor` at `responder` says that a failure is tolerated. If so, the others must take a write
+    /// while `victim` is down.
+    async fn check_claim(&self, responder: &Machine<'a>, victim: &Machine<'a>) -> Result<bool, String> {
+        // A new partition would be a second failure, and the end of one would hide a false claim.
+        let topology = self.topology.lock().await;
+        let cluster_of = |machine: &Machine| machine.replica().map(|it| it.node().status().cluster);
+        let mut survivors = [&self.members[..], &self.clones.borrow()].concat();
+        survivors.retain(|it| it.label != victim.label && cluster_of(it) == cluster_of(responder));
+        let unaware = self.with_latent_faults(victim).await;
+        if examine(responder)
+            .await
+            .is_none_or(|it| it.tolerated_failures == 0)
+        {
+            return Ok(false);
+        }
+        let claim = format!("doctor at {} says that a failure is tolerated", responder.label);
+        self.world
+            .journal
+            .log("fault", &format!("{claim}: {} is killed", victim.label));
+        let was_running = victim.is_running();
+        victim.kill();
+        let progress = self.require_progress(&survivors, &unaware).await;
+        progress.map_err(|why| format!("{claim}, but writes stop without {}: {why}", victim.label))?;
+        drop(topology);
+        if was_running {
+            victim.start();
+        }
+        // The next fault should not find it still starting. An earlier one may keep it from getting ready.
+        let deadline = Instant::now() + FAILOVER / 2;
+        while victim.is_running() && !is_ready(victim) && Instant::now() < deadline {
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(true)
+    }
+
+    /// The other voters whose disks have a fault that no read or write has hit yet.
+    async fn with_latent_faults(&self, victim: &Machine<'a>) -> Machines<'a> {
+        let mut unaware = Vec::new();
+        for voter in self.voters().iter().filter(|it| it.label != victim.label) {
+            let is_corrupted = self.corrupted.borrow().contains(&voter.label);
+            if (is_corrupted || voter.has_just_lost_files() || voter.volume.is_filled())
+                && seems_intact(voter).await
+            {
+                unaware.push(voter.clone());
+            }
+        }
+        unaware
+    }
+
+    /// A write must succeed, unless one of the `unaware` finds its fault meanwhile. That is a second failure.
+    async fn require_progress(
+        &self,
+        survivors: &[Rc<Machine<'a>>],
+        unaware: &[Rc<Machine<'a>>],
+    ) -> Result<(), String> {
+        let (began, mut errors, mut found) = (Instant::now(), Vec::new(), None);
+        while began.elapsed() < FAILOVER {
+            sleep(POLL_INTERVAL).await;
+            errors.clear();
+            for machine in survivors {
+                match self.write(machine).await {
+                    Ok(_) => return Ok(()),
+                    Err(error) => errors.push(format!("{}: {error}", machine.label)),
+                }
+            }
+            for machine in unaware {
+                if !seems_intact(machine).await {
+                    found = Some(&machine.label);
+                }
+            }
+        }
+        let label = found.ok_or_else(|| errors.join("; "))?;
+        let proof = format!("{label} has found the fault of its disk only after doctor had begun");
+        self.world.excuse(Excuse::LatentFault, proof);
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate::Remedy;
+
+    use super::super::cluster::VOTERS;
+    use super::super::doctor::{advice, compare_endpoints};
+    use super::super::faults::Faults;
+    use super::super::reproducers::on_members;
+    use super::super::serve::DATA;
+    use super::super::{Fault, SETTLING};
+    use super::*;
+
+    fn leader_first<'a>(cluster: &Cluster<'a>) -> [Rc<Machine<'a>>; VOTERS] {
+        let (leader, mut members) = (cluster.leader().unwrap(), cluster.members.clone());
+        members.sort_by_key(|it| it.label != leader.label);
+        std::array::from_fn(|at| members[at].clone())
+    }
+
+    fn run(script: impl AsyncFnOnce(&Cluster<'_>) -> Result<(), String>) {
+        let run = on_members(0, VOTERS, script);
+        run.expect_success("the script");
+    }
+
+    #[test]
+    fn a_healthy_cluster_tolerates_the_failure_of_each_member() {
+        run(async |cluster| {
+            for victim in &cluster.members {
+                assert!(cluster.check_claim(&cluster.members[0], victim).await?);
+                cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+            }
+            Ok(())
+        });
+    }
+
+    #[test]
+    fn a_cut_between_the_followers_is_found_before_their_connection_fails() {
+        run(async |cluster| {
+            let [leader, one, other] = leader_first(cluster);
+            cluster.cut_link(&one, &other);
+            cluster.check_claim(&leader, &leader).await.map(drop)
+        });
+    }
+
+    #[test]
+    fn the_claim_holds_after_a_quick_rollback() {
+        run(async |cluster| {
+            let [leader, follower, other] = leader_first(cluster);
+            let copy = follower.volume.copy(DATA);
+            cluster.write(&follower).await?;
+            cluster.write(&follower).await?;
+            follower.kill();
+            follower.replace_data(copy);
+            follower.start();
+            sleep(SETTLING / 4).await;
+            cluster.check_claim(&leader, &other).await.map(drop)
+        });
+    }
+
+    #[test]
+    fn the_advice_names_the_member_even_without_a_leader() {
+        run(async |cluster| {
+            let [leader, one, other] = leader_first(cluster);
+            let (faults, crossed) = (Faults::new(cluster), vec![one.clone()]);
+            faults.start_strangers(true).await?;
+            assert_eq!(compare_endpoints(&cluster.members).await, []);
+            assert!(
+                compare_endpoints(&cluster.all_machines())
+                    .await
+                    .contains(&Remedy::CheckVolumes)
+            );
+            faults.inject(Fault::Twin, &crossed).await?;
+            other.kill();
+            sleep(SETTLING / 4).await;
+            let remedies = advice(&leader).await;
+            for (remedy, machine) in [(Remedy::CheckAddresses, one), (Remedy::Start, other)] {
+                assert!(remedies.contains(&(remedy, Some(machine.name()))), "{remedies:?}");
+            }
+            assert!(remedies.iter().all(|(remedy, _)| *remedy != Remedy::MoveAway));
+            Ok(())
+        });
+    }
+}
