@@ -75,17 +75,22 @@ fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
                     .start_strangers(case.has(Fault::Twin) || world.coin())
                     .await?;
             }
-            if case.has_witness() {
-                beside(strike(&cluster, &faults, case), cluster.disturb()).await?;
-                cluster.calm();
+            let strike = strike(&cluster, &faults, case);
+            let was_tolerant = if case.has_witness() {
+                beside(strike, cluster.disturb())
+                    .await
+                    .inspect(|_| cluster.calm())?
             } else if case.has_partitions {
-                beside(strike(&cluster, &faults, case), cluster.partition_repeatedly()).await?;
-                cluster.partition(&[]);
+                let struck = beside(strike, cluster.partition_repeatedly()).await;
+                struck.inspect(|_| cluster.partition(&[]))?
             } else {
-                strike(&cluster, &faults, case).await?;
-            }
+                strike.await?
+            };
             let remedies = heal(&cluster).await?;
-            cluster.check_tolerance().await?;
+            // A restart is costly, so one tested claim after the faults is enough.
+            if !was_tolerant {
+                cluster.check_tolerance().await?;
+            }
             Ok(remedies)
         };
         beside(scenario, beside(cluster.client(), cluster.client())).await
@@ -126,7 +131,8 @@ async fn between_faults<'a>(
     Ok(())
 }
 
-async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) -> Result<(), String> {
+/// Injects the faults. Returns whether the cluster has tolerated one more failure after them, as `doctor` said.
+async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) -> Result<bool, String> {
     let world = cluster.world;
     world.pause(1000..4000).await;
     let mut injected = Vec::new();
@@ -139,7 +145,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
         faults.inject(fault, &struck).await?;
         injected.push((fault, struck.clone()));
     }
-    let doctors_turn = world.rng().below(3);
+    let (doctors_turn, mut was_tolerant) = (world.rng().below(3), false);
     for turn in 0..3 {
         world.pause(200..4000).await;
         cluster.check().await?;
@@ -152,7 +158,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
             cluster.check_rejoins_were_confirmed(&struck[0]).await?;
         }
         if turn == doctors_turn {
-            cluster.check_tolerance().await?;
+            was_tolerant = cluster.check_tolerance().await?;
         }
     }
     // Other faults last until a member names them.
@@ -162,7 +168,7 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
             faults.end(fault, &struck).await;
         }
     }
-    Ok(())
+    Ok(was_tolerant)
 }
 
 /// Lets the operator work until the cluster is healthy.

@@ -32,15 +32,16 @@ async fn seems_intact(machine: &Machine<'_>) -> bool {
 }
 
 impl<'a> Cluster<'a> {
-    /// Tests the claim of a random member on a random voter. Clusters with a witness are not tested.
-    pub async fn check_tolerance(&self) -> Result<(), String> {
+    /// Tests the claim of a random member on a random voter, and returns whether there was one. Clusters with a
+    /// witness are not tested.
+    pub async fn check_tolerance(&self) -> Result<bool, String> {
         let responder = self.world.rng().pick(&self.members);
         let victim = self.world.rng().pick(self.voters());
         // A member that has joined its twin describes that cluster.
-        if responder.flags.borrow().witness.is_none() && !self.has_joined_twin(&responder) {
-            self.check_claim(&responder, &victim).await?;
+        if responder.flags.borrow().witness.is_some() || self.has_joined_twin(&responder) {
+            return Ok(false);
         }
-        Ok(())
+        self.check_claim(&responder, &victim).await
     }
 
     /// Returns whether `doctor` at `responder` says that a failure is tolerated. If so, the others must take a write
