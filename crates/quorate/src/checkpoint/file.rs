@@ -8,7 +8,8 @@
 //! bytes 36..    the body: what the state saved
 //! ```
 //!
-//! Numbers are little-endian.
+//! Numbers are little-endian. A later format must keep bytes 0..12, with a checksum of its number followed by bytes 12 and
+//! up. That tells it from a file whose number is corrupt.
 
 use std::io;
 use std::sync::Arc;
@@ -90,7 +91,11 @@ pub(super) fn read(disk: &Arc<dyn Disk>) -> io::Result<Option<(LogId, Body)>> {
     if bytes.len() < HEADER || bytes[..7] != MAGIC[..7] {
         return Err(damaged("invalid file header"));
     }
-    if bytes[7] != MAGIC[7] {
+    let mut body = Body::new(disk.clone(), None);
+    (body.file, body.stored.0) = (Some(file), len - HEADER as u64);
+    body.stored.1 = body.read_checksum()?;
+    let numbered = [&bytes[7..8], &bytes[12..]].concat();
+    if bytes[7] > MAGIC[7] && bytes[8..12] == checksum(&numbered, &body) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,
             format!(
@@ -100,9 +105,6 @@ pub(super) fn read(disk: &Arc<dyn Disk>) -> io::Result<Option<(LogId, Body)>> {
             ),
         ));
     }
-    let mut body = Body::new(disk.clone(), None);
-    (body.file, body.stored.0) = (Some(file), len - HEADER as u64);
-    body.stored.1 = body.read_checksum()?;
     let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("8 bytes"));
     if number(28) != body.len() {
         return Err(damaged("its length does not match its header"));
@@ -122,12 +124,12 @@ fn header(at: LogId, body: &Body) -> Vec<u8> {
     rest.extend_from_slice(&at.term.0.to_le_bytes());
     rest.extend_from_slice(&at.index.0.to_le_bytes());
     rest.extend_from_slice(&body.len().to_le_bytes());
-    let stored = crc32c::crc32c_combine(crc32c::crc32c(&rest), body.stored.1, body.stored.0 as usize);
-    let crc = crc32c::crc32c_append(stored, &body.tail);
-    let mut header = MAGIC.to_vec();
-    header.extend_from_slice(&crc.to_le_bytes());
-    header.append(&mut rest);
-    header
+    [&MAGIC[..], &checksum(&rest, body), &rest].concat()
+}
+
+fn checksum(head: &[u8], body: &Body) -> [u8; 4] {
+    let stored = crc32c::crc32c_combine(crc32c::crc32c(head), body.stored.1, body.stored.0 as usize);
+    crc32c::crc32c_append(stored, &body.tail).to_le_bytes()
 }
 
 fn damaged(why: &str) -> io::Error {
@@ -185,7 +187,14 @@ mod tests {
             file.write_at(0, &flipped).unwrap();
             let error = read(&disk).expect_err("a flipped bit");
             assert_eq!(error.kind(), io::ErrorKind::InvalidData, "bit {bit}: {error}");
+            assert!(Damage::of(&error).is_some(), "bit {bit}: {error}");
         }
+        let crc = crc32c::crc32c_append(crc32c::crc32c(&[2]), &bytes[12..]);
+        file.write_at(0, &bytes).unwrap();
+        file.write_at(7, &[2]).unwrap();
+        file.write_at(8, &crc.to_le_bytes()).unwrap();
+        let error = read(&disk).expect_err("a later format");
+        assert!(Damage::of(&error).is_none(), "{error}");
         for len in 0..bytes.len() {
             file.set_len(0).unwrap();
             file.write_at(0, &bytes[..len]).unwrap();
