@@ -31,6 +31,8 @@ pub(super) struct Repairs {
     audits: u64,
     pub sources: Sources,
     pub ops: Vec<RepairOp>,
+    /// One of many groups does not learn its peers' feature levels. An older peer skips a report that it does not know.
+    pub is_hosted: bool,
     /// The log is being compacted although the state machine is stopped, and when that may happen next.
     pub is_trimming: bool,
     next_trim: Nanos,
@@ -249,6 +251,7 @@ impl Node {
             _ => {}
         }
         let (is_healthy, me) = (!self.repairs.is_repairing, self.raft.id());
+        let is_hosted = self.repairs.is_hosted;
         let is_unreadable = self
             .repair()
             .is_some_and(|it| it.damage.kind() != DamageKind::Diverged);
@@ -281,7 +284,7 @@ impl Node {
                     RepairMessage::Inspect { target, .. } => target,
                     _ => from,
                 };
-                let report = if is_unreadable && cx.levels.of(to) >= Some(HISTORY_LEVEL) {
+                let report = if is_unreadable && (is_hosted || cx.levels.of(to) >= Some(HISTORY_LEVEL)) {
                     Report::Unreadable
                 } else {
                     Report::Damaged

@@ -69,6 +69,7 @@ impl Node {
     pub(crate) fn share_host(&mut self) {
         self.timers.slow_down_fast_elections();
         self.outgoing.takes_turns = true;
+        self.repairs.is_hosted = true;
     }
 
     /// Lengthens the election timeout and the leader's quorum check, or restores them.
