@@ -175,7 +175,9 @@ impl Boot {
         Ok(())
     }
 
-    fn base(&self) -> Index {
+    /// The last entry that the log has dropped.
+    #[doc(hidden)]
+    pub fn base(&self) -> Index {
         self.mark
             .as_ref()
             .map_or(Index::ZERO, |mark| mark.meta.last.index)

@@ -121,6 +121,7 @@ pub use group::status::{PeerStatus, Role, Space, Status};
 pub use group::subscription::{CommittedEntries, SubscriptionError};
 pub use group::upgrade::FinalizeError;
 pub use groups::Groups;
+pub use groups::diagnosis::{GroupCause, GroupDiagnosis, GroupRemedy};
 pub use groups::error::{CatalogError, GroupError};
 pub use groups::events::{GroupEvent, GroupEvents, GroupStats};
 pub use groups::recovery::RecoveredGroup;

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use quorate_base::{Index, LogId, NodeId};
+use quorate_base::{DamageKind, Index, LogId, NodeId};
 
 use super::placement::{put_hosts, read_hosts};
 use crate::codec::{DecodeError, Put, Reader, length};
+use crate::repair::RepairObstacle;
 
 /// The longest cause of a failure that is sent.
 const MAX_CAUSE: usize = 2048;
@@ -60,6 +61,22 @@ const STATES: [ReplicaState; 12] = {
     ]
 };
 
+/// The code of each of these is its position plus 1, and 0 stands for none.
+const DAMAGES: [DamageKind; 3] = [DamageKind::Corrupt, DamageKind::Missing, DamageKind::Diverged];
+const OBSTACLES: [RepairObstacle; 4] = {
+    use RepairObstacle::*;
+    [NoQuorum, Disagreement, NoSpace, NoIntactMajority]
+};
+
+fn code_of<T: PartialEq>(all: &[T], value: Option<T>) -> u8 {
+    let position = all.iter().position(|it| Some(it) == value.as_ref());
+    position.map_or(0, |position| position as u8 + 1)
+}
+
+fn value_of<T: Copy>(all: &[T], code: u8) -> Option<T> {
+    all.get(usize::from(code.checked_sub(1)?)).copied()
+}
+
 impl ReplicaState {
     /// Whether the replica is known not to take part in Raft.
     pub fn is_down(&self) -> bool {
@@ -90,7 +107,7 @@ impl fmt::Display for ReplicaState {
     }
 }
 
-/// One replica at one moment. Unless it takes part in Raft, only its state is known.
+/// One replica at one moment. Unless it takes part in Raft, only its state and its damage are known.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaReport {
@@ -106,6 +123,12 @@ pub struct ReplicaReport {
     pub voters: Vec<NodeId>,
     /// Those of the old voters, while the voters change.
     pub outgoing: Vec<NodeId>,
+    /// The last entry that its log has dropped. Hosts up to version 0.3.0 report neither this nor the following fields.
+    pub base: Index,
+    /// The damage that is being repaired, or that keeps it from starting.
+    pub damage: Option<DamageKind>,
+    /// What holds up its repair.
+    pub obstacle: Option<RepairObstacle>,
 }
 
 impl From<ReplicaState> for ReplicaReport {
@@ -142,6 +165,9 @@ impl ReplicaReport {
         }
         put_hosts(bytes, &self.voters);
         put_hosts(bytes, &self.outgoing);
+        bytes.put_u64(self.base.0);
+        bytes.put_u8(code_of(&DAMAGES, self.damage));
+        bytes.put_u8(code_of(&OBSTACLES, self.obstacle));
     }
 
     pub(super) fn decode(reader: &mut Reader) -> Result<ReplicaReport, DecodeError> {
@@ -151,13 +177,44 @@ impl ReplicaReport {
             ReplicaState::Failed(_) => ReplicaState::Failed(String::from_utf8_lossy(&cause).into_owned()),
             state => state,
         };
-        Ok(ReplicaReport {
+        let mut report = ReplicaReport {
             state,
             last_log: LogId::new(reader.u64()?, reader.u64()?),
             commit: reader.index()?,
             applied: reader.index()?,
             voters: read_hosts(reader)?,
             outgoing: read_hosts(reader)?,
-        })
+            ..ReplicaReport::default()
+        };
+        if !reader.is_empty() {
+            report.base = reader.index()?;
+            report.damage = value_of(&DAMAGES, reader.u8()?);
+            report.obstacle = value_of(&OBSTACLES, reader.u8()?);
+        }
+        Ok(report)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_report_is_read_with_and_without_the_later_fields() {
+        let older = ReplicaReport::from(ReplicaState::Repairing);
+        let report = ReplicaReport {
+            base: Index(7),
+            damage: Some(DamageKind::Diverged),
+            obstacle: Some(RepairObstacle::NoQuorum),
+            ..older.clone()
+        };
+        let mut bytes = Vec::new();
+        report.encode(&mut bytes);
+        let decode = |bytes: &[u8]| ReplicaReport::decode(&mut Reader::new(bytes.to_vec().into()));
+        assert_eq!(decode(&bytes), Ok(report));
+        assert_eq!(
+            decode(bytes.strip_suffix(&[7, 0, 0, 0, 0, 0, 0, 0, 3, 1]).unwrap()),
+            Ok(older)
+        );
     }
 }

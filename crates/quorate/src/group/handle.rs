@@ -2,7 +2,7 @@
 //! answers. The driver carries them out.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -62,6 +62,8 @@ pub(crate) struct Hosting {
     /// The committed feature level of the hosts.
     pub level: Arc<AtomicU32>,
     pub is_blocked: AtomicBool,
+    /// The last entry that the log has dropped.
+    pub log_base: AtomicU64,
     /// A recovery has abandoned this replica's history.
     pub is_superseded: AtomicBool,
     /// The recovery for which the driver has ended.

@@ -39,7 +39,7 @@ pub enum GroupError {
     #[error("this host has stopped")]
     Stopped,
     /// A replica keeps a change of the group's replicas from completing. The change stays in progress.
-    #[error("the change of group {group} cannot complete, because its replica on host {:#x} {state}; fix that, choose other hosts, or call `cancel_move`", .host.0)]
+    #[error("the change of group {group} cannot complete, because its replica on host {:#x} {state}; `diagnose` names the remedy", .host.0)]
     Stuck {
         /// The group.
         group: GroupId,
@@ -49,9 +49,7 @@ pub enum GroupError {
         state: ReplicaState,
     },
     /// Too few of the group's voters are running.
-    #[error(
-        "group {0} has lost its majority: start its hosts, or `recover` or `restore` it if they are lost permanently"
-    )]
+    #[error("group {0} has lost its majority; `diagnose` names the remedy")]
     NoQuorum(GroupId),
     /// An evacuation has moved what it could. These groups remain, each for this reason.
     #[error("{}", describe_remaining(.0))]
@@ -78,7 +76,7 @@ pub enum GroupError {
     #[error("{0}. It does not have all its replicas yet, so continue with `set_replicas` ({1})")]
     Unfinished(Box<RecoveredGroup>, #[source] Box<GroupError>),
     /// No replica of the group is running with usable data.
-    #[error("group {0} has no usable replica: start one of its hosts, or `restore` it from a snapshot")]
+    #[error("group {0} has no usable replica; `diagnose` names the remedy")]
     NoReplica(GroupId),
     /// The snapshot could not be restored. The group is unchanged.
     #[error("cannot restore group {0}: {1}")]

@@ -5,7 +5,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_base::{Disk, DiskFile, GroupId, NodeId};
+use quorate_base::{Damage, Disk, DiskFile, GroupId, NodeId};
+use quorate_node::repair::{LEDGER, Ledger};
 
 /// The files of all replicas.
 #[derive(Debug)]
@@ -79,6 +80,23 @@ impl ReplicaDisk {
         self.list()?
             .iter()
             .try_for_each(|name| self.rename_to(name, other.full(name)))?;
+        self.sync_dir()
+    }
+
+    /// Renames the files of a damaged state, so that its machine opens empty. They stay until the replica is deleted. The
+    /// ledger is written first and removed last, so that a crash cannot leave a part of the state that looks intact.
+    pub(super) fn set_aside(&self, damage: Damage, nonce: u64) -> io::Result<()> {
+        const ASIDE: &str = "damaged-";
+        let mut ledger = Ledger::default();
+        ledger.open(damage);
+        ledger.save(self)?;
+        for name in self.list()? {
+            if name != LEDGER && !name.starts_with(ASIDE) {
+                self.rename(&name, &format!("{ASIDE}{nonce:x}-{name}"))?;
+            }
+        }
+        self.sync_dir()?;
+        self.remove(LEDGER)?;
         self.sync_dir()
     }
 

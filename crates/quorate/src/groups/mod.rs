@@ -11,9 +11,11 @@
 //! | the memory budget; counts and events | `budget`; `events` |
 //! | finding a replica for a request; asking hosts about theirs | `routing`; `inspect` |
 //! | changing replicas; taking a host out of service; lost majorities | `moves`; `drain`; `recovery` |
+//! | why a group does not work, and what helps | `diagnosis` |
 
 pub(crate) mod budget;
 pub(crate) mod catalog;
+pub(crate) mod diagnosis;
 mod drain;
 pub(crate) mod error;
 pub(crate) mod events;

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
-use quorate_base::{GroupId, NodeId, StateMachine};
+use quorate_base::{GroupId, Index, NodeId, StateMachine};
 use quorate_node::groups::{Command, Placement, ReplicaSet, ReplicaState};
 
 use super::Groups;
 use super::error::GroupError;
-use super::inspect::{Reports, has_quorum};
+use super::inspect::{Reports, has_quorum, progress, stranded_voter};
 
 /// An obstacle is reported when this many checks in a row, an election timeout apart, have found it.
 const MAX_CHECKS: u32 = 15;
@@ -27,6 +27,9 @@ pub(super) enum Outages {
 struct Checks {
     states: BTreeMap<NodeId, (ReplicaState, u32)>,
     without_quorum: u32,
+    /// For how many checks no voter could supply the state, while the intact replicas stayed at `progress`.
+    stranded: u32,
+    progress: Vec<(Index, Index)>,
 }
 
 impl Checks {
@@ -67,7 +70,18 @@ impl Checks {
             .chain(wanted.learners.difference(&settled.learners))
             .copied()
             .collect();
+        let awaits_host =
+            outages == Outages::Await && reports.values().any(|it| it.state == ReplicaState::Unreachable);
+        let is_still = std::mem::replace(&mut self.progress, progress(&reports)) == self.progress;
+        let stranded = stranded_voter(placement, &reports).filter(|_| is_still && !awaits_host);
+        self.stranded = stranded.map_or(0, |_| self.stranded + 1);
+        // A damaged replica still votes. Its repair matters only if the change relies on its state.
+        let removes_voter = !settled.voters.is_subset(&wanted.voters);
+        let mut unrepairable = Vec::new();
         for (host, mut report) in reports {
+            if report.obstacle.is_some() && !awaits_host && !placement.is_abandoned(host) {
+                unrepairable.push(host);
+            }
             if placement.is_abandoned(host) && report.state != ReplicaState::Unreachable {
                 // It is about to be renewed or deleted.
                 report.state = ReplicaState::Unknown;
@@ -81,10 +95,21 @@ impl Checks {
         }
         // The change needs all new replicas, and a majority both of the old and of the new voters.
         let is_stuck = |host: &&NodeId| self.is_stuck(**host, outages);
-        let majorities = [&settled.voters, &wanted.voters].into_iter();
-        let lacking = majorities.filter(|voters| 2 * voters.iter().filter(is_stuck).count() >= voters.len());
-        match new.iter().chain(lacking.flatten()).find(is_stuck) {
-            Some(&host) => Err(GroupError::Stuck {
+        unrepairable
+            .retain(|host| self.states[host].1 >= MAX_CHECKS && (removes_voter || new.contains(host)));
+        let is_useless = |host: &&NodeId| is_stuck(host) || unrepairable.contains(host);
+        let old = Vec::from_iter(settled.voters.iter().filter(is_stuck));
+        let kept = Vec::from_iter(wanted.voters.iter().filter(is_useless));
+        let majorities = [(old, &settled.voters), (kept, &wanted.voters)].into_iter();
+        let lacking = majorities.filter(|(stuck, all)| 2 * stuck.len() >= all.len());
+        let stranded = stranded.iter().filter(|_| self.stranded >= MAX_CHECKS);
+        let stuck = new
+            .iter()
+            .filter(is_useless)
+            .chain(lacking.flat_map(|(stuck, _)| stuck));
+        let first = stuck.chain(stranded).next().copied();
+        match first {
+            Some(host) => Err(GroupError::Stuck {
                 group,
                 host,
                 state: self.states[&host].0.clone(),
@@ -105,7 +130,8 @@ impl<S: StateMachine> Groups<S> {
     /// If `to` has a replica and `from` has none, the call counts as a repetition and only waits for the move.
     ///
     /// # Errors
-    /// [`GroupError::Stuck`] if the new replica fails or blocks. Also if both hosts have a replica or neither has, if `to`
+    /// [`GroupError::Stuck`] if the new replica fails or blocks, or if too many are damaged: see [`diagnose`](Groups::diagnose).
+    /// Also if both hosts have a replica or neither has, if `to`
     /// is unknown or drained, or if the group is removed or the move redirected meanwhile.
     pub async fn relocate(&self, group: GroupId, from: NodeId, to: NodeId) -> Result<(), GroupError> {
         self.check_hosts(&[to]).await?;

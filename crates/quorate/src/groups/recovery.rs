@@ -6,7 +6,7 @@ use std::fmt;
 use std::io::{self, Read};
 use std::sync::{Arc, Mutex};
 
-use quorate_base::{GroupId, Index, LogId, NodeId, StateMachine, Term};
+use quorate_base::{DamageKind, GroupId, Index, LogId, NodeId, StateMachine, Term};
 use quorate_node::Boot;
 use quorate_node::groups::{
     CatalogError, Command, HOST, Label, Placement, Recovery, ReplicaReport, ReplicaSet, ReplicaState,
@@ -18,7 +18,7 @@ use super::Groups;
 use super::catalog::SharedCatalog;
 use super::error::GroupError;
 use super::files::ReplicaDisk;
-use super::inspect::{Reports, has_quorum, log_order};
+use super::inspect::{Reports, has_quorum, is_intact, is_unseen, log_order, stranded_voter};
 use super::moves::Outages;
 use super::replica::Host;
 use super::router::lock;
@@ -114,10 +114,32 @@ impl Restores {
     }
 }
 
+/// Orders the survivors. The terms of different histories cannot be compared.
+fn rank(placement: &Placement, reports: &Reports, host: NodeId) -> impl Ord + use<> {
+    (!placement.is_abandoned(host), log_order(&reports[&host]))
+}
+
+/// The host of the newest replica from which the group can continue: it has an intact state, or the whole log.
+pub(super) fn best_source(placement: &Placement, reports: &Reports) -> Option<NodeId> {
+    let can_replay = |report: &ReplicaReport| {
+        report.state == ReplicaState::Repairing
+            && report.damage.is_some_and(|kind| kind != DamageKind::Diverged)
+            && report.base == Index::ZERO
+    };
+    let usable = reports
+        .iter()
+        .filter(|(_, it)| (is_intact(it) || can_replay(it)) && it.last_log != LogId::ZERO);
+    let best = usable.max_by_key(|(host, report)| (rank(placement, reports, **host), is_intact(report)));
+    best.map(|(host, _)| *host)
+}
+
 impl<S: StateMachine> Groups<S> {
     /// Continues a group that has **permanently** lost its majority from the surviving replica with the newest log, and
     /// returns when it has these replicas. Commands that only the lost replicas had are lost, even if they were
     /// acknowledged. [`inspect`](Groups::inspect) shows what is left.
+    ///
+    /// It also continues a group with [no intact voter](crate::GroupCause::NoIntactVoter). A replica whose state is corrupt
+    /// counts as a survivor if its log still has every entry.
     ///
     /// Make sure that the lost hosts are not running: cut off from the catalog, they would continue their own history.
     ///
@@ -127,20 +149,8 @@ impl<S: StateMachine> Groups<S> {
     pub async fn recover(&self, group: GroupId, hosts: ReplicaSet) -> Result<RecoveredGroup, GroupError> {
         let (version, placement, reports) = self.check_loss(group, &hosts).await?;
         let placement = placement?;
-        // The terms of different histories cannot be compared.
-        let order = |host: NodeId| (!placement.is_abandoned(host), log_order(&reports[&host]));
-        let is_usable = |state: &ReplicaState| {
-            matches!(
-                state,
-                ReplicaState::Running | ReplicaState::Joining | ReplicaState::OutOfSpace
-            )
-        };
-        let usable = reports
-            .iter()
-            .filter(|(_, report)| is_usable(&report.state) && report.last_log != LogId::ZERO);
-        let (&source, best) = usable
-            .max_by_key(|(host, _)| order(**host))
-            .ok_or(GroupError::NoReplica(group))?;
+        let source = best_source(&placement, &reports).ok_or(GroupError::NoReplica(group))?;
+        let (best, order) = (&reports[&source], |host| rank(&placement, &reports, host));
         let lost = reports
             .iter()
             .filter(|(host, report)| report.state.is_down() || order(**host) > order(source));
@@ -194,7 +204,7 @@ impl<S: StateMachine> Groups<S> {
         result
     }
 
-    /// Checks that a group has no majority, or no undamaged voter. Returns its version, its placement, and what is left of it.
+    /// Checks that a group has no majority, or no usable voter. Returns its version, its placement, and what is left of it.
     async fn check_loss(
         &self,
         group: GroupId,
@@ -216,24 +226,9 @@ impl<S: StateMachine> Groups<S> {
         let (placement, mut reports) = (self.placement(group), Reports::new());
         if let Ok(placement) = &placement {
             reports = self.confirmed_reports(group, placement).await?;
-            let voters = placement.settled().voters;
-            let is_intact = |(host, report): (&NodeId, &ReplicaReport)| {
-                voters.contains(host) && !report.state.is_down() && report.state != ReplicaState::Repairing
-            };
-            let is_beyond_repair = !placement.is_moving() && !reports.iter().any(is_intact);
-            if has_quorum(placement, &reports) && !is_beyond_repair {
+            if has_quorum(placement, &reports) && stranded_voter(placement, &reports).is_none() {
                 return Err(GroupError::HasQuorum(group));
             }
-            // A replica that is only busy may have the newest log, and must not be discarded unseen.
-            let is_unseen = |state: &ReplicaState| {
-                matches!(
-                    state,
-                    ReplicaState::Unknown
-                        | ReplicaState::Opening
-                        | ReplicaState::Restoring
-                        | ReplicaState::Blocked
-                )
-            };
             if let Some((&host, report)) = reports.iter().find(|(_, report)| is_unseen(&report.state)) {
                 return Err(GroupError::Undecided {
                     group,

@@ -5,10 +5,10 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
 
-use quorate_base::{Disk, GroupId, NodeId, REJOIN, StateMachine};
+use quorate_base::{Damage, DamageKind, Disk, GroupId, Index, NodeId, StateMachine};
 use quorate_node::event::MachineOp;
 use quorate_node::groups::{Hosted, Label};
-use quorate_node::{Boot, Node};
+use quorate_node::{Boot, BootError, Node};
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
@@ -21,7 +21,7 @@ use super::slots::{Slot, Slots};
 use crate::builder::Tuning;
 use crate::config::Config;
 use crate::data_dir::repairs::MachineDisk;
-use crate::error::Fatal;
+use crate::error::{Fatal, StartError};
 use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Seat, Sharing};
 use crate::group::handle::{Ending, Handle, Hosting, Shared};
 use crate::group::inbox::Done;
@@ -99,13 +99,40 @@ impl Remains {
     }
 }
 
-/// Names the group in an error about its replica, and adds a remedy.
+/// Why a replica cannot be opened.
+struct OpenError {
+    fatal: Fatal,
+    /// Without this, its data may be intact.
+    damage: Option<Damage>,
+}
+
+impl From<BootError> for OpenError {
+    /// The texts of three errors tell a member to rejoin, which a replica cannot do.
+    fn from(error: BootError) -> OpenError {
+        let why = match &error {
+            BootError::CommitLost { commit, last } => {
+                format!("the log ends at entry {last}, but entry {commit} was committed")
+            }
+            BootError::MachineAhead { machine, last } => {
+                format!("the state has applied entry {machine}, but the log ends at entry {last}")
+            }
+            BootError::MachineBehind { machine, base } => {
+                format!("the state has applied entry {machine}, but the log starts after entry {base}")
+            }
+            other => other.to_string(),
+        };
+        let is_missing = matches!(error, BootError::MachineBehind { .. });
+        OpenError {
+            damage: is_missing.then(|| Damage::new(DamageKind::Missing, why.clone())),
+            fatal: Fatal::Node(why),
+        }
+    }
+}
+
+/// Names the group in an error about its replica. The remedy depends on the other replicas.
 fn explain(group: GroupId, mut fatal: Fatal) -> Fatal {
     if let Fatal::Stage(why) | Fatal::Machine(why) | Fatal::Node(why) | Fatal::Panic(why) = &mut fatal {
-        *why = format!(
-            "group {group}: {why}. The host tries again at its next start, unless the state is damaged. To replace this \
-             replica, use `Groups::relocate` or `Groups::set_replicas`; without a majority, `Groups::recover` or `Groups::restore`"
-        );
+        *why = format!("group {group}: {why}. `Groups::diagnose` names the remedy");
     }
     fatal
 }
@@ -121,15 +148,15 @@ impl<S: StateMachine> Host<S> {
                 std::future::pending().await
             }
         });
-        let (mut remains, mut starting) = (None, plan.starting.take());
+        let (mut remains, mut starting, mut damage) = (None, plan.starting.take(), None);
         let ended = tokio::select! {
             biased;
             () = &mut obsolete => None,
-            ended = catch_task_panic(self.run(plan, (&disk, &lane), &mut remains, &mut starting)) => Some(ended),
+            ended = catch_task_panic(self.run(plan, (&disk, &lane), &mut remains, &mut starting, &mut damage)) => Some(ended),
         };
         let is_obsolete = ended.is_none();
         if let Some(result) = ended {
-            self.record_end(group, id, result);
+            self.record_end(group, id, result, damage);
         }
         drop(starting);
         if !is_obsolete {
@@ -141,7 +168,7 @@ impl<S: StateMachine> Host<S> {
         group
     }
 
-    fn record_end(&self, group: GroupId, id: NodeId, result: Result<(), Fatal>) {
+    fn record_end(&self, group: GroupId, id: NodeId, result: Result<(), Fatal>, damage: Option<DamageKind>) {
         // Also after a clean stop: a peer that restarts has missed the farewell, and would never sleep.
         self.router.set_route(group, Some(Route::Failed(id)));
         let fatal = match result {
@@ -149,7 +176,7 @@ impl<S: StateMachine> Host<S> {
             Err(fatal) => Arc::new(explain(group, fatal)),
         };
         tracing::error!(%fatal, "the replica of this group has failed; the other groups continue");
-        self.slots.set(group, Some(Slot::Failed(fatal.clone())));
+        self.slots.set(group, Some(Slot::Failed(fatal.clone(), damage)));
         self.router.events.announce(GroupEvent::Failed(group, fatal));
     }
 
@@ -159,6 +186,7 @@ impl<S: StateMachine> Host<S> {
         (disk, lane): (&Arc<ReplicaDisk>, &Lane),
         remains: &mut Option<Remains>,
         starting: &mut Option<mpsc::Sender<()>>,
+        damage: &mut Option<DamageKind>,
     ) -> Result<(), Fatal> {
         let Plan {
             group,
@@ -174,10 +202,14 @@ impl<S: StateMachine> Host<S> {
             let new_label = stored.is_none().then(|| label.encode());
             let (host, own_disk, own_label) = (self.clone(), disk.clone(), label.clone());
             let open = move || host.open(group, &own_label, stored.unwrap_or_default(), nonce, own_disk);
-            let Some(opened) = lane.run(|| catch_panic(open)).await else {
+            let Some(opened) = lane.run(|| catch_panic(|| Ok(open()))).await else {
                 return Ok(());
             };
-            let (driver, first, shared) = self.assemble(group, opened?, (disk, lane), remains);
+            let opened = opened?.map_err(|error| {
+                *damage = error.damage.map(|damage| damage.kind());
+                error.fatal
+            })?;
+            let (driver, first, shared) = self.assemble(group, opened, (disk, lane), remains);
             let remains = remains.as_mut().expect("it is assembled");
             if let Some(label) = new_label {
                 remains.log.create(label);
@@ -213,24 +245,63 @@ impl<S: StateMachine> Host<S> {
         mut boot: Box<Boot>,
         nonce: u64,
         disk: Arc<ReplicaDisk>,
-    ) -> Result<Box<Opened<S>>, Fatal> {
+    ) -> Result<Box<Opened<S>>, OpenError> {
         let _runtime = self.runtime.enter();
-        let limit = self.tuning.repair_limit;
-        let machine_disk =
-            MachineDisk::new(disk.clone(), limit.count > 0 && boot.has_other_voter(label.id()));
-        let machine = (self.open)(group, machine_disk.clone());
-        let machine = machine.map_err(|error| Fatal::Machine(format!("cannot open it: {error}")))?;
-        let setup = machine_disk.setup(&|name| self.config.data_dir.join(disk.full(name)), limit);
-        if let Some(setup) = setup.map_err(|error| Fatal::Node(error.to_string()))? {
-            boot.enable_repair(setup);
-        }
+        // An only voter, such as the source of a recovery, has no peer to rebuild its state from.
+        let can_replay = self.tuning.repair_limit.count > 0
+            && !boot.has_other_voter(label.id())
+            && boot.base() == Index::ZERO;
+        let machine = match self.open_machine(group, label, &mut boot, &disk) {
+            Err(OpenError {
+                damage: Some(damage), ..
+            }) if can_replay && damage.kind() != DamageKind::Diverged => {
+                let kind = damage.kind().as_str();
+                tracing::error!(group = group.0, "the state is {kind}: rebuilding it from the log");
+                disk.set_aside(damage, nonce).map_err(|error| OpenError {
+                    fatal: Fatal::Machine(format!("cannot move its damaged state aside: {error}")),
+                    damage: None,
+                })?;
+                self.metrics.repairs_started.add(1);
+                let machine = self.open_machine(group, label, &mut boot, &disk)?;
+                self.metrics.repairs_completed.add(1);
+                machine
+            }
+            opened => opened?,
+        };
         let mut defaults = Hosted::node_config(label.id(), nonce, nonce);
         defaults.lag_bytes = self.tuning.log_budget / BACKLOG_FRACTION;
         let config = node_config(&self.config, self.tuning, defaults);
-        let booted = boot.finish(config, label.initial(), machine.applied(), machine.durable());
-        let (node, first) =
-            booted.map_err(|error| Fatal::Node(error.to_string().replace(&format!("; {REJOIN}"), "")))?;
+        let (node, first) = boot.finish(config, label.initial(), machine.applied(), machine.durable())?;
         Ok(Box::new(Opened { node, machine, first }))
+    }
+
+    /// Also tells `boot` whether the machine needs a repair.
+    fn open_machine(
+        &self,
+        group: GroupId,
+        label: &Label,
+        boot: &mut Boot,
+        disk: &Arc<ReplicaDisk>,
+    ) -> Result<S, OpenError> {
+        let limit = self.tuning.repair_limit;
+        let machine_disk =
+            MachineDisk::new(disk.clone(), limit.count > 0 && boot.has_other_voter(label.id()));
+        let machine = (self.open)(group, machine_disk.clone()).map_err(|error| OpenError {
+            fatal: Fatal::Machine(format!("cannot open it: {error}")),
+            damage: Damage::of(&error).cloned(),
+        })?;
+        let setup = machine_disk.setup(&|name| self.config.data_dir.join(disk.full(name)), limit);
+        let setup = setup.map_err(|error| OpenError {
+            fatal: Fatal::Node(error.to_string()),
+            damage: match &error {
+                StartError::Machine(error) => Damage::of(error).cloned(),
+                _ => None,
+            },
+        })?;
+        if let Some(setup) = setup {
+            boot.enable_repair(setup);
+        }
+        Ok(machine)
     }
 
     #[expect(
@@ -253,6 +324,7 @@ impl<S: StateMachine> Host<S> {
             share: self.router.budget.share(),
             level: self.level.clone(),
             is_blocked: false.into(),
+            log_base: node.raft().log().base().last.index.0.into(),
             is_superseded: false.into(),
             recovery: Default::default(),
         };

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_base::{GroupId, StateMachine};
+use quorate_base::{DamageKind, GroupId, StateMachine};
 use quorate_env::HashMap;
 use quorate_node::groups::ReplicaState;
 use tokio::sync::oneshot;
@@ -22,7 +22,8 @@ pub(super) enum Slot<S: StateMachine> {
     Running(Handle<S>),
     /// It was shut down, or its group has removed it.
     Stopped,
-    Failed(Arc<Fatal>),
+    /// With the damage that has kept it from starting, if any.
+    Failed(Arc<Fatal>, Option<DamageKind>),
 }
 
 /// See the module.
@@ -55,7 +56,7 @@ impl<S: StateMachine> Slots<S> {
         match self.lock().slots.get(&group)? {
             Slot::Idle | Slot::Joining(_) | Slot::Stopped => None,
             Slot::Running(handle) => Some(Ok(handle.clone())),
-            Slot::Failed(fatal) => Some(Err(fatal.clone())),
+            Slot::Failed(fatal, _) => Some(Err(fatal.clone())),
         }
     }
 
@@ -71,7 +72,15 @@ impl<S: StateMachine> Slots<S> {
             Slot::Running(handle) => Ok((handle.clone(), false)),
             Slot::Idle => Err(ReplicaState::Opening),
             Slot::Stopped => Err(ReplicaState::Stopped),
-            Slot::Failed(fatal) => Err(ReplicaState::Failed(fatal.to_string())),
+            Slot::Failed(fatal, _) => Err(ReplicaState::Failed(fatal.to_string())),
+        }
+    }
+
+    /// The damage that has kept a replica from starting.
+    pub(super) fn damage(&self, group: GroupId) -> Option<DamageKind> {
+        match self.lock().slots.get(&group)? {
+            Slot::Failed(_, damage) => *damage,
+            _ => None,
         }
     }
 
@@ -96,7 +105,7 @@ impl<S: StateMachine> Slots<S> {
     pub(super) fn set(&self, group: GroupId, slot: Option<Slot<S>>) {
         let mut state = self.lock();
         let slot = slot.filter(|_| !state.is_closed);
-        let is_failed = |slot: &Option<Slot<S>>| usize::from(matches!(slot, Some(Slot::Failed(_))));
+        let is_failed = |slot: &Option<Slot<S>>| usize::from(matches!(slot, Some(Slot::Failed(..))));
         state.failed += is_failed(&slot);
         let before = match slot {
             Some(slot) => state.slots.insert(group, slot),

@@ -113,7 +113,7 @@ async fn without_repair_a_diverging_replica_fails_alone_and_stays_failed() {
         .expect("the verdict is stored")
         .to_string();
     assert!(
-        why.contains("has diverged") && why.contains("group 1000000") && why.contains("set_replicas"),
+        why.contains("has diverged") && why.contains("group 1000000") && why.contains("diagnose"),
         "{why}"
     );
 }

@@ -158,6 +158,8 @@ impl<S: StateMachine> Driver<S> {
             joined();
         }
         let hosting = self.shared.hosting.as_ref().expect("a replica has a host");
+        let base = self.node.raft().log().base().last.index;
+        hosting.log_base.store(base.0, Relaxed);
         let recovery = seat.hosted.superseded_by(&self.node);
         if let Some(own) = recovery.filter(|recovery| recovery.source.id == self.node.raft().id()) {
             hosting.recovery.get_or_init(|| own);
