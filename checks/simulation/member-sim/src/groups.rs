@@ -1,9 +1,12 @@
 //! Pairs of faults and operations against five hosts with a few groups.
 
+#[cfg(test)]
+mod damage;
 mod events;
 mod fleet;
 mod host;
 mod operator;
+mod remedies;
 #[cfg(test)]
 mod scripts;
 
@@ -107,6 +110,18 @@ async fn scenario(fleet: &Fleet<'_>, case: Case, backups: &[Backup]) -> Result<V
         }
     }
     let mut remedies = Vec::new();
+    // An operator may try any move before asking for advice. It need not succeed, but it must end.
+    if world.coin() && !fleet.becomes_healthy(AIMED, SETTLING / 2).await {
+        let through = fleet.available()[0];
+        let moved = fleet.relocate(through, AIMED, fleet.choose_hosts(through)).await;
+        if moved.is_none() {
+            return fleet
+                .check()
+                .await
+                .and(Err("a move neither completes nor fails".into()));
+        }
+        remedies.push(Remedy::Move);
+    }
     for (group, backup) in GROUPS.into_iter().zip(backups) {
         match fleet.repair(group, backup).await {
             Ok(used) => remedies.extend(used),

@@ -264,7 +264,7 @@ impl<'a> Fleet<'a> {
         let Some(through) = self.available().first().copied() else {
             return missed(format!("{event:?} finds no host"), false);
         };
-        let to = self.choose_hosts(through, AIMED);
+        let to = self.choose_hosts(through);
         let outcome = match event {
             Event::Move => self.relocate(through, AIMED, to.clone()).await,
             Event::Recovery => self.recover(through, AIMED, to.clone()).await,

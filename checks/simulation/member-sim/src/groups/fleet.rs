@@ -35,6 +35,8 @@ pub struct Fleet<'a> {
     pub struck: RefCell<Vec<(Event, NodeId)>>,
     /// The number of operations among the events so far.
     pub operations: Cell<usize>,
+    /// The hosts that the operator has failed to start.
+    pub given_up: RefCell<Vec<NodeId>>,
     counter: Cell<u32>,
 }
 
@@ -50,6 +52,7 @@ impl<'a> Fleet<'a> {
             events_overlap: Cell::new(false),
             struck: RefCell::default(),
             operations: Cell::new(0),
+            given_up: RefCell::default(),
             counter: Cell::new(0),
         }
     }

@@ -1,10 +1,9 @@
-//! The operator's calls: moves, recoveries and restores, and the repair of a group by what its errors say.
+//! The operator's calls: moves, recoveries and restores.
 
 use std::io::{Cursor, Read};
 use std::time::Duration;
 
-use quorate::{GroupError, GroupId, LogId, NodeId, ProposeError, ReplicaSet, ReplicaState};
-use tokio::time::sleep;
+use quorate::{GroupError, GroupId, LogId, NodeId, ProposeError, ReplicaSet};
 
 use super::fleet::{Fleet, PATIENCE};
 use super::host::Host;
@@ -38,18 +37,14 @@ type Outcome = Option<Result<(), GroupError>>;
 
 impl<'a> Fleet<'a> {
     /// One to four running hosts, which begin with `first`.
-    pub fn choose_hosts(&self, first: &Host<'a>, group: GroupId) -> ReplicaSet {
+    pub fn choose_hosts(&self, first: &Host<'a>) -> ReplicaSet {
         let others = self
             .available()
             .into_iter()
             .map(|host| host.id)
             .filter(|id| *id != first.id);
         let count = self.world.rng().pick(&[0, 1, 2, 2, 3]);
-        let hosts: Vec<NodeId> = others.take(count).chain([first.id]).collect();
-        self.deleted
-            .borrow_mut()
-            .retain(|(host, of)| *of != group || !hosts.contains(host));
-        ReplicaSet::new(hosts)
+        ReplicaSet::new(others.take(count).chain([first.id]))
     }
 
     pub async fn back_up(&self, group: GroupId) -> Result<Backup, String> {
@@ -74,7 +69,11 @@ impl<'a> Fleet<'a> {
         })
     }
 
-    fn log(&self, what: &str, group: GroupId, through: &Host<'a>, hosts: &ReplicaSet) {
+    /// Notes a call that asks for replicas on these hosts.
+    fn begin(&self, what: &str, group: GroupId, through: &Host<'a>, hosts: &ReplicaSet) {
+        self.deleted
+            .borrow_mut()
+            .retain(|(host, of)| *of != group || !hosts.contains(*host));
         let text = format!(
             "{what} group {group} through host {} to {:?}",
             through.id.0, hosts.voters
@@ -93,7 +92,7 @@ impl<'a> Fleet<'a> {
     }
 
     pub async fn relocate(&self, through: &Host<'a>, group: GroupId, hosts: ReplicaSet) -> Outcome {
-        self.log("moves", group, through, &hosts);
+        self.begin("moves", group, through, &hosts);
         let moved = through.call(CALL, async move |groups| groups.set_replicas(group, hosts).await);
         self.log_outcome(moved.await)
     }
@@ -101,7 +100,7 @@ impl<'a> Fleet<'a> {
     /// A recovery must keep every acknowledged write that a running replica has applied.
     pub async fn recover(&self, through: &Host<'a>, group: GroupId, hosts: ReplicaSet) -> Outcome {
         let _turn = self.traffic.lock().await;
-        self.log("recovers", group, through, &hosts);
+        self.begin("recovers", group, through, &hosts);
         let mut applied = Vec::new();
         for host in self.available() {
             applied.push((host.id, self.state(host, group, false).await.unwrap_or_default()));
@@ -140,7 +139,9 @@ impl<'a> Fleet<'a> {
         backup: &Backup,
     ) -> Outcome {
         let _turn = self.traffic.lock().await;
-        self.log("restores", group, through, &hosts);
+        self.begin("restores", group, through, &hosts);
+        // The first replica is on the host that loads the snapshot.
+        self.deleted.borrow_mut().remove(&(through.id, group));
         let (at, bytes) = (backup.at, Cursor::new(backup.bytes.clone()));
         let result = through.call(CALL, |groups| async move {
             groups.restore(group, hosts, at, bytes).await.map(drop)
@@ -158,47 +159,6 @@ impl<'a> Fleet<'a> {
             .entry(group)
             .or_default()
             .retain(|write| kept.contains(write));
-    }
-
-    /// Whether all replicas that have had a state are corrupt. Their logs then ask for a backup.
-    async fn is_beyond_repair(&self, through: &Host<'a>, group: GroupId) -> bool {
-        let reports = through.call(CALL, |groups| async move { groups.inspect(group).await.ok() });
-        let reports = reports.await.flatten().unwrap_or_default();
-        let mut states = Vec::from_iter(reports.into_values().map(|report| report.state));
-        states.retain(|state| *state != ReplicaState::Joining);
-        !states.is_empty() && states.iter().all(|state| *state == ReplicaState::Repairing)
-    }
-
-    /// Makes a group healthy with the least drastic calls that the errors name.
-    pub async fn repair(&self, group: GroupId, backup: &Backup) -> Result<Vec<Remedy>, String> {
-        let (mut remedies, mut next) = (Vec::new(), Remedy::Move);
-        while !self.becomes_healthy(group, Duration::from_secs(10)).await {
-            if remedies.len() == 10 {
-                return Err(format!("group {group} is not healthy even after {remedies:?}"));
-            }
-            let through = *self.available().first().ok_or("no host is running")?;
-            if self.is_beyond_repair(through, group).await {
-                let canceled = through.call(CALL, |groups| async move { groups.cancel_move(group).await });
-                self.log_outcome(canceled.await);
-                next = Remedy::Restore;
-            }
-            remedies.push(next);
-            let hosts = self.choose_hosts(through, group);
-            let outcome = match next {
-                Remedy::Move => self.relocate(through, group, hosts).await,
-                Remedy::Recover => self.recover(through, group, hosts).await,
-                Remedy::Restore => self.restore(through, group, hosts, backup).await,
-            };
-            next = match outcome {
-                Some(Err(GroupError::NoQuorum(_))) => Remedy::Recover,
-                Some(Err(GroupError::NoReplica(_))) => Remedy::Restore,
-                // The catalog does not have the group.
-                Some(Err(GroupError::Refused(_))) if self.placement(group).is_empty() => Remedy::Restore,
-                _ => Remedy::Move,
-            };
-            sleep(Duration::from_secs(1)).await;
-        }
-        Ok(remedies)
     }
 }
 

@@ -43,7 +43,7 @@ fn a_recovery_prefers_a_newer_term_to_a_longer_log() {
             "{longer} and {shorter}"
         );
 
-        let to = fleet.choose_hosts(newer, AIMED);
+        let to = fleet.choose_hosts(newer);
         fleet.recover(newer, AIMED, to).await.unwrap().unwrap();
         fleet.required.replace(writes);
         assert!(fleet.becomes_healthy(AIMED, SETTLING).await);
