@@ -8,6 +8,7 @@ use std::io::{self, BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use quorate::files::STORE_FILES;
 use quorate::salvage::{self, Report, SET_ASIDE, SalvageError, Salvaged};
 use quorate_kv::StoreLoss;
 
@@ -18,8 +19,6 @@ use crate::flags::Program;
 use crate::{debug_log, output};
 use store::IntactPart;
 
-/// Without these files, the store opens empty and undamaged.
-const STORE_FILES: [&str; 3] = ["store", "store.damaged", "store.suspect"];
 const WIDTH: usize = 80;
 
 /// `quorate salvage`

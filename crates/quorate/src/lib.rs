@@ -100,6 +100,8 @@ mod witness;
 pub use builder::Builder;
 pub use checkpoint::{Checkpointed, Frozen, State};
 pub use config::Config;
+#[doc(hidden)]
+pub use data_dir::files;
 pub use data_dir::foreign::foreign;
 pub use error::{
     ChangeError, ChangeRefusal, CheckpointError, Fatal, PeerRequestError, ProposeError, ReadError, Reason,

@@ -39,6 +39,7 @@ use quorate_wal::{Intact, Options, Record, Wal, is_repairable, read_intact};
 use thiserror::Error;
 
 use crate::data_dir::boots::Boots;
+pub use crate::data_dir::files::SET_ASIDE;
 use crate::data_dir::identity::{Identity, is_bad_sector};
 use crate::data_dir::kind::Kind;
 use crate::error::{Fatal, StartError};
@@ -48,7 +49,6 @@ use crate::group::membership::Membership;
 use crate::host::work::catch_panic;
 use crate::opened::{random, unusable};
 use crate::start::open_directory;
-pub use files::SET_ASIDE;
 pub(crate) use files::check_finished;
 use files::{Marker, SetAside};
 use owner::Owner;

@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use quorate_replica::files::is_segment;
+use quorate::files::{Role, is_segment};
 
 use super::layout::{IDENTITY, Layout, MEMBER, NODE};
 use super::{DataDirError, pending};
@@ -36,7 +36,8 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
     let node_dir = layout.node_dir(dir, values.program)?;
     let is_remnant = |path: &PathBuf| {
         let name = path.strip_prefix(&node_dir).ok().and_then(Path::to_str);
-        path.is_file() && name.is_some_and(|name| matches!(name, "store" | "peers") || is_segment(name))
+        path.is_file()
+            && name.is_some_and(|name| Role::Server.includes(name) && Role::Evidence.includes(name))
     };
     if found.is_empty() || (values.rejoins() && found.iter().any(is_remnant)) {
         return Ok(());

@@ -7,15 +7,9 @@ use std::path::{Path, PathBuf};
 
 use quorate_env::fs;
 
+use super::files::{FORMER_CLUSTER, KEPT, REPLACED, Role};
+use super::identity;
 use crate::error::StartError;
-use crate::rejoin::{FORMER_CLUSTER, KEPT, REPLACED};
-
-/// A directory with this file belongs to a node.
-const IDENTITY: &str = "identity";
-
-/// The files of a node that was killed before it had written its identity. A server keeps the certificates
-/// that it makes for itself in `fixtures`, as etcd does.
-const UNFINISHED: [&str; 5] = ["LOCK", "boots", "boots.new", "identity.new", "fixtures"];
 
 /// Directories that file systems and file servers create by themselves.
 const SYSTEMS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
@@ -34,7 +28,7 @@ const SCRATCH: &[u8] = b".quorate-restore-";
 /// # Errors
 /// If the directory cannot be read.
 pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    if [IDENTITY, REPLACED, FORMER_CLUSTER, &format!("{KEPT}1")]
+    if [identity::NAME, REPLACED, FORMER_CLUSTER, &format!("{KEPT}1")]
         .iter()
         .any(|name| fs::exists(&dir.join(name)))
     {
@@ -45,7 +39,7 @@ pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => {}
         names => {
             for name in names? {
-                let unfinished = UNFINISHED.iter().any(|known| name == *known);
+                let unfinished = Role::Early.includes(&name.to_string_lossy());
                 let scratch = name.as_encoded_bytes().starts_with(SCRATCH);
                 let path = dir.join(name);
                 if !unfinished && !scratch && !is_ignored(&path)? {

@@ -14,21 +14,11 @@ use quorate_base::{Disk, DiskFile};
 use quorate_env::fs::{self, File, FileId};
 use quorate_env::thread::Condvar;
 
-use super::is_segment;
+use super::files::Role;
 use crate::host::disk::DirDisk;
 use crate::host::work::spawn_thread;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-
-/// Whether a restart needs this file. Others, such as the server's diagnostics, may be deleted at any time.
-fn is_essential(name: &str) -> bool {
-    name == "identity" || is_state(name) || is_segment(name)
-}
-
-/// Whether this file belongs to the state machine, so that it can be rebuilt from a peer.
-fn is_state(name: &str) -> bool {
-    matches!(name, "store" | "checkpoint")
-}
 
 /// The file that a name stands for, as long as it is open. The outer pointer tells one use of a name from the
 /// next.
@@ -100,7 +90,7 @@ impl WatchedDisk {
                 }
                 let Some(lost) = self.find_loss() else { continue };
                 let name = lost.strip_prefix(&self.path).ok().and_then(Path::to_str);
-                let Some(name) = name.filter(|name| is_state(name)) else {
+                let Some(name) = name.filter(|name| Role::State.includes(name)) else {
                     return on_loss(lost);
                 };
                 self.files().remove(name);
@@ -121,7 +111,7 @@ impl WatchedDisk {
         // The lock is not held during system calls, so that the log never waits for a check.
         let essential: Vec<(String, Named)> = {
             let files = self.files();
-            let essential = files.iter().filter(|(name, _)| is_essential(name));
+            let essential = files.iter().filter(|(name, _)| Role::Essential.includes(name));
             essential
                 .map(|(name, file)| (name.clone(), file.clone()))
                 .collect()

@@ -11,34 +11,11 @@ use std::sync::{Arc, Mutex, PoisonError};
 use quorate_base::{Disk, DiskFile};
 
 use super::UNFINISHED;
-use crate::data_dir::is_segment;
-
-/// The files that the node and the server's store write during a restore, besides the log's segments.
-const RESERVED: [&str; 11] = [
-    "boots",
-    "boots.new",
-    "identity",
-    "identity.new",
-    "store",
-    "store.damaged",
-    "store.new",
-    "store.origin",
-    "store.origin.new",
-    "store.reserve",
-    "wal-prepare",
-];
-
-/// The other files that an attempt without a list may have created.
-const UNLISTED: [&str; 4] = [
-    "checkpoint",
-    "checkpoint.new",
-    "store.fetched",
-    "store.fetched.part",
-];
+use crate::data_dir::files::Role;
 
 /// Whether a restore may write or delete a file of this name.
 pub(crate) fn is_restore_file(name: &str) -> bool {
-    RESERVED.contains(&name) || UNLISTED.contains(&name) || is_segment(name)
+    Role::Restored.includes(name) || Role::RestoreLeftover.includes(name)
 }
 
 /// A disk that lists the files that are created through it.
@@ -56,7 +33,6 @@ impl RecordingDisk {
         disk.sync_dir()?;
         let mut listed = vec![0; usize::try_from(list.len()?).map_err(io::Error::other)?];
         list.read_at(0, &mut listed)?;
-        let is_reserved = |name: &str| RESERVED.contains(&name) || is_segment(name);
         let was_created = |name: &str| {
             if listed.is_empty() {
                 return is_restore_file(name);
@@ -67,7 +43,7 @@ impl RecordingDisk {
         };
         let (created, others): (Vec<_>, Vec<_>) =
             disk.list()?.into_iter().partition(|name| was_created(name));
-        if let Some(name) = others.iter().find(|name| is_reserved(name)) {
+        if let Some(name) = others.iter().find(|name| Role::Restored.includes(name)) {
             let why = format!("the restore needs the file name {name}: move that file away");
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
         }

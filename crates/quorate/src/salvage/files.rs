@@ -8,11 +8,8 @@ use std::sync::Arc;
 use quorate_base::disk::replace_file;
 use quorate_base::{Disk, DiskFile};
 
-use crate::data_dir::is_segment;
+use crate::data_dir::files::{SET_ASIDE, is_segment};
 use crate::error::StartError;
-
-/// The prefix of the files that a salvage has set aside. The next salvage deletes them.
-pub const SET_ASIDE: &str = "unsalvaged-";
 
 const MARKER: &str = "quorate-salvaging";
 const STAGING: &str = "quorate-salvaging.new";

@@ -1,0 +1,109 @@
+//! The registry of the entries of a data directory and their roles, including those of the server. Code that moves,
+//! deletes or recognizes files asks for a [`Role`], so a new file needs one line here. An entry without a role belongs
+//! to the operator or to the application's state machine.
+
+/// The subdirectory of the data directory that has the data of the member's former ID.
+pub const REPLACED: &str = "quorate-replaced";
+/// With a number at the end: what [`REPLACED`] is renamed to if its data is kept and a later repair needs the name.
+pub(crate) const KEPT: &str = "quorate-kept-";
+/// The name that release 0.2.0 uses in place of [`KEPT`].
+pub(crate) const FORMER_CLUSTER: &str = "quorate-former-cluster";
+/// The prefix of the files that a salvage has set aside. The next salvage deletes them.
+pub const SET_ASIDE: &str = "unsalvaged-";
+/// Without these files, the server's store opens empty and undamaged.
+pub const STORE_FILES: [&str; 3] = ["store", "store.damaged", "store.suspect"];
+
+/// What an entry of the directory is for. An entry can have several roles.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Role {
+    /// A server writes this file, and may therefore move it or change its permissions.
+    Server,
+    /// It shows that a member has run here, even if the identity is lost.
+    Evidence,
+    /// A restart needs it, so a running node checks that it still exists.
+    Essential,
+    /// It holds the state machine, and can be rebuilt from a peer.
+    State,
+    /// A file of the node that holds no client's data.
+    Bookkeeping,
+    /// A record that continues when the member gets a new ID.
+    OutlivesId,
+    /// A first start may create it before the identity.
+    Early,
+    /// A restore writes it.
+    Restored,
+    /// An interrupted restore may have left it, although a restore does not always need the name.
+    RestoreLeftover,
+    /// Displaced data that only an operator deletes.
+    Kept,
+}
+
+impl Role {
+    /// Whether the entry `name` has this role.
+    pub fn includes(self, name: &str) -> bool {
+        match name.strip_prefix(SET_ASIDE) {
+            // A file that is set aside keeps its owner, but is no longer in use.
+            Some(former) => self == Role::Server && roles(former).contains(&self),
+            None => roles(name).contains(&self),
+        }
+    }
+}
+
+fn roles(name: &str) -> &'static [Role] {
+    use Role::*;
+    match name {
+        // The node.
+        "LOCK" => &[Server, Early],
+        "identity" => &[Server, Bookkeeping, Evidence, Essential, Restored],
+        "identity.new" | "boots" | "boots.new" => &[Server, Bookkeeping, Early, Restored],
+        "peers" => &[Server, Bookkeeping, Evidence],
+        "peers.new" | "whereabouts" | "whereabouts.new" => &[Server, Bookkeeping],
+        "refused" | "refused.new" | "repairs" | "repairs.new" => &[Server, Bookkeeping],
+        "quorate-history" | "quorate-history.new" => &[Server, Bookkeeping],
+        "quorate-recovering" | "recovered-from" | "recovered-from.new" => &[Server],
+        "quorate-salvaging" | "incoming-snapshot" => &[Server],
+
+        // The log.
+        _ if is_segment(name) => &[Server, Evidence, Essential, Restored],
+        "wal-prepare" => &[Server, Restored],
+
+        // The library's state machine.
+        "checkpoint" => &[State, Evidence, Essential, RestoreLeftover],
+        "checkpoint.new" => &[RestoreLeftover],
+
+        // The server's state machine.
+        "store" => &[Server, State, Evidence, Essential, Restored],
+        "store.new" | "store.reserve" | "store.damaged" => &[Server, Restored],
+        "store.origin" | "store.origin.new" => &[Server, Restored],
+        "store.fetched" => &[Server, RestoreLeftover],
+        "store.fetched.part" => &[RestoreLeftover],
+        "store.corrupt" | "store.suspect" | "joining" => &[Server],
+
+        // The server's records, and the certificates that it generates for itself, as etcd does.
+        "events" | "repair-history" => &[Server, OutlivesId],
+        "events.new" | "repair-history.new" | "journal" | "journal.old" => &[Server],
+        "fixtures" => &[Early],
+
+        // Displaced data.
+        REPLACED => &[Evidence],
+        FORMER_CLUSTER => &[Evidence, Kept],
+        _ if is_numbered(name, KEPT) => &[Evidence, Kept],
+        _ if name.starts_with(KEPT) => &[Evidence],
+        _ if is_numbered(name, "store.outvoted-") => &[Server, Kept],
+
+        _ => &[],
+    }
+}
+
+/// Whether this is the name of a segment of the log, and not an operator's file with a similar name.
+pub fn is_segment(name: &str) -> bool {
+    let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
+    name.strip_prefix("wal-")
+        .is_some_and(|number| number.len() == 16 && number.bytes().all(is_digit))
+}
+
+fn is_numbered(name: &str, prefix: &str) -> bool {
+    name.strip_prefix(prefix)
+        .is_some_and(|number| number.parse::<u64>().is_ok())
+}
