@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate::RepairObstacle;
-use quorate::rejoin::REPLACED;
+use quorate::files::{REPLACED, Role};
 use quorate_admin::repair::KeptData;
 use quorate_env::fs;
 
@@ -102,14 +102,7 @@ fn measure(dir: &Path, demand: Option<Demand>) -> io::Result<Usage> {
 
 /// Whether an entry of the directory is kept data. Without its marker, [`REPLACED`] is deleted when the rejoin ends.
 fn is_kept(dir: &Path, name: &str) -> bool {
-    let is_numbered = |prefix| {
-        name.strip_prefix(prefix)
-            .is_some_and(|it| it.parse::<u64>().is_ok())
-    };
-    is_numbered("quorate-kept-")
-        || is_numbered("store.outvoted-")
-        || name == "quorate-former-cluster"
-        || (name == REPLACED && fs::exists(&dir.join(name).join("rejoin-keep")))
+    Role::Kept.includes(name) || (name == REPLACED && fs::exists(&dir.join(name).join("rejoin-keep")))
 }
 
 /// The disk space of a file, or of a directory's content. Links are not followed, and what cannot be read counts as 0.

@@ -14,16 +14,12 @@ use quorate_node::history::{FILE, History, HistoryFile, Provenance};
 use quorate_node::rejoin::{Data, View};
 
 use super::directory::{Found, list};
+pub use crate::data_dir::files::REPLACED;
+use crate::data_dir::files::{KEPT, Role};
 use crate::data_dir::history;
 use crate::data_dir::identity::Identity;
 use crate::host::disk::DirDisk;
 
-/// The subdirectory of the data directory that has the data of the member's former ID.
-pub const REPLACED: &str = "quorate-replaced";
-/// With a number at the end: what [`REPLACED`] is renamed to if its data is kept and a later repair needs the name.
-pub(crate) const KEPT: &str = "quorate-kept-";
-/// The name that release 0.2.0 uses in place of [`KEPT`].
-pub(crate) const FORMER_CLUSTER: &str = "quorate-former-cluster";
 /// In [`REPLACED`]: why the ID was replaced. It exists from when all files are moved until [`discard`].
 const CAUSE: &str = "rejoin-cause";
 /// In [`REPLACED`]: it exists while files are being moved there.
@@ -32,20 +28,6 @@ const MOVING: &str = "rejoin-moving";
 const KEEP: &str = "rejoin-keep";
 /// In [`REPLACED`]: the cluster's history, which provably had all of this data. Without it, nothing is deleted.
 const PROOF: &str = "rejoin-proof";
-/// The node's files that hold no client's data.
-const BOOKKEEPING: [&str; 11] = [
-    "boots",
-    "identity",
-    "peers",
-    "refused",
-    "repairs",
-    "whereabouts",
-    FILE,
-    CAUSE,
-    MOVING,
-    KEEP,
-    PROOF,
-];
 /// The server has this file until a new store holds the cluster's state.
 const JOINING: &str = "joining";
 
@@ -135,7 +117,9 @@ pub(super) fn set_aside(
 }
 
 fn holds_data(names: &[String]) -> bool {
-    let is_bookkeeping = |name: &String| BOOKKEEPING.contains(&name.strip_suffix(".new").unwrap_or(name));
+    let is_marker =
+        |name: &str| [CAUSE, MOVING, KEEP, PROOF].contains(&name.strip_suffix(".new").unwrap_or(name));
+    let is_bookkeeping = |name: &String| Role::Bookkeeping.includes(name) || is_marker(name);
     !names.iter().all(is_bookkeeping)
 }
 
