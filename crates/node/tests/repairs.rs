@@ -1,6 +1,7 @@
 //! Repairs of the state machine on whole nodes, one step at a time.
 
 mod audit;
+mod limit;
 mod script;
 mod source;
 mod stopped;

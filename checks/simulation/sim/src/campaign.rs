@@ -35,8 +35,6 @@ pub struct Campaign {
     pub twice: bool,
     /// The clusters have ZooKeeper clients, and those of odd seeds also Consul clients.
     pub zookeeper: bool,
-    /// Stores are damaged, and rebuilt from a peer.
-    pub repairs: bool,
     /// The seed also chooses [`Params::shrink`].
     pub tiny: bool,
 }
@@ -189,9 +187,7 @@ fn ended(call: &Call) -> Ended {
 impl Campaign {
     /// The parameters of a seed.
     pub fn params(&self, seed: u64) -> Params {
-        let mut params = if self.repairs {
-            crate::repairs::draw(seed)
-        } else if self.zookeeper {
+        let mut params = if self.zookeeper {
             zookeeper::draw(seed)
         } else {
             Params::draw(seed)
@@ -205,7 +201,6 @@ impl Campaign {
     /// The command that runs a seed again and draws a picture of it.
     pub fn replay(&self, seed: u64) -> String {
         let workload = if self.zookeeper { " --zookeeper" } else { "" };
-        let workload = if self.repairs { " --repairs" } else { workload };
         let tiny = if self.tiny { " --tiny" } else { "" };
         format!(
             "cargo run --release -p quorate-sim --{workload}{tiny} --seed {seed} --trace seed-{seed}.html"

@@ -389,7 +389,6 @@ impl World {
                 "n{id} answers the write {token} like a read"
             )));
         };
-        self.check_store_is_served(id)?;
         let process = self.process(id).expect("it is serving");
         let applied = process.kv.applied().index;
         let answer = catch(|| Ok(process.kv.range(&request)));

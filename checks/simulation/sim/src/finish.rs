@@ -41,7 +41,7 @@ pub struct Report {
     pub watch_requests: u64,
     /// The number of responses to watchers: events, progress and cancellations.
     pub watch_responses: u64,
-    /// What the ZooKeeper, Consul and repair workloads did, if there were any.
+    /// What the ZooKeeper and Consul workloads did, if there were any.
     pub zookeeper: zookeeper::Counts,
 }
 
@@ -94,13 +94,12 @@ impl World {
         self.healing = true;
         self.remove_impostor()?;
         self.settle_doubts()?;
-        // Scenarios decide themselves which nodes are cut off. A core may consist of damaged members.
-        if !self.silent && self.params.repairs.is_none() {
+        if !self.silent {
+            // Scenarios decide themselves which nodes are cut off.
             self.check_core_liveness()?;
         }
         self.heal();
         self.await_replacements()?;
-        self.await_repairs()?;
         self.await_leader()?;
         self.await_answers()?;
         self.await_lasting_leader()?;
@@ -117,7 +116,6 @@ impl World {
     pub(crate) fn report(&mut self) -> Report {
         let mut counts = self.zookeeper.take().map(|load| load.counts).unwrap_or_default();
         counts.append(&mut self.consul.counts);
-        counts.append(&mut self.repairs.counts);
         Report {
             trace_hash: self.trace.hash(),
             elapsed: self.now,

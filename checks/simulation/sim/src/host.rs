@@ -28,7 +28,6 @@ use crate::identity::Identity;
 use crate::leases::LeaseDriver;
 use crate::log_repair::LogRepair;
 use crate::params::{MS, Params};
-use crate::repairs;
 use crate::rng::mix;
 use crate::sessions;
 use crate::trace::Nanos;
@@ -94,7 +93,6 @@ pub struct Host {
     pub trap: Option<usize>,
     /// The planned fault that its disk will show.
     pub armed: Option<usize>,
-    pub(crate) health: repairs::Health,
 }
 
 /// Work for the disk thread.
@@ -190,9 +188,8 @@ pub struct Process {
     pub(crate) backup: Option<BackupProcess>,
     /// Present if the cluster has ZooKeeper clients.
     pub(crate) zookeeper: Option<Box<zookeeper::Member>>,
-    pub(crate) repair: repairs::Member,
     staging: Staging,
-    pub(crate) mounted: Arc<dyn Disk>,
+    mounted: Arc<dyn Disk>,
 }
 
 /// Why a process did not start.
@@ -234,7 +231,6 @@ impl Host {
             unpowered: false,
             trap: None,
             armed: None,
-            health: repairs::Health::default(),
         }
     }
 
@@ -281,10 +277,6 @@ impl Host {
         };
         if let Some(violation) = wrong {
             return Err(StartFailure::Refused(violation.to_string()));
-        }
-        if let Some(settings) = params.repairs {
-            let setup = repairs::setup(&*disk, settings).map_err(|error| self.start_failure(error))?;
-            boot.enable_repair(setup);
         }
         let config = self.node_config(params, nonce);
         let (mut node, first) = boot
@@ -334,7 +326,6 @@ impl Host {
             last_job: false,
             backup: None,
             zookeeper: None,
-            repair: repairs::Member::default(),
             staging: Staging::new(disk.clone()),
             mounted: disk,
         };

@@ -13,7 +13,6 @@
 //! | disks that lose unsynced data, networks that lose messages | [`disk`], [`net`] |
 //! | faults; the links that a broken network loses | `nemesis`, `cuts` |
 //! | members that come back with older data; disks that corrupt logs and stores | `impostors`, `media`, `stores` |
-//! | stores that are damaged, and rebuilt from a peer | [`repairs`] |
 //! | faults that wait for a state, and for a rare one | `triggers`, `rare_states` |
 //! | which faults struck, and in which states | `states`, [`fault_matrix`], [`coverage`] |
 //! | requests; watchers; membership changes | `clients`, `watches`, `operator` |
@@ -29,7 +28,6 @@
 //! | many seeds and their sum; how many events a run takes | [`campaign`], [`speed`] |
 //! | clusters whose faults a test chooses | [`scenario`] |
 //! | the backup archive, on clusters that fork | [`backups`] |
-//! | members that lose their data and rejoin | [`rejoin`] |
 //! | hosts with many groups | [`groups`] |
 //! | failures and how to see them | [`failure`], [`trace`], [`picture`], `observe` |
 //!
@@ -49,8 +47,6 @@ pub mod history;
 pub mod params;
 pub mod picture;
 pub mod plan;
-pub mod rejoin;
-pub mod repairs;
 pub mod scenario;
 pub mod speed;
 pub mod trace;

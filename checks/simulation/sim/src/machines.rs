@@ -182,7 +182,6 @@ impl World {
         self.host(id).process = Some(booted.process);
         self.host(id).unpowered = false;
         self.plan_log_upkeep(id);
-        self.note_repair_at_start(id)?;
         self.machine_start(id);
         self.gather(id, gathering);
         self.offer(id, Event::Wake)

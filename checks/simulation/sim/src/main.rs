@@ -5,7 +5,6 @@ mod program {
     pub mod args;
     pub mod cpu;
     pub mod groups;
-    pub mod rejoin;
     pub mod seeds;
     pub mod summary;
 }
@@ -13,7 +12,7 @@ mod program {
 use std::process::ExitCode;
 
 use program::args::{self, HELP, Wanted};
-use program::{groups, rejoin, seeds};
+use program::{groups, seeds};
 
 fn main() -> ExitCode {
     match args::parse(std::env::args().skip(1)) {
@@ -22,7 +21,6 @@ fn main() -> ExitCode {
             ExitCode::SUCCESS
         }
         Ok(Wanted::Seeds(options)) if options.groups => groups::run(&options),
-        Ok(Wanted::Seeds(options)) if options.rejoin => rejoin::run(&options),
         Ok(Wanted::Seeds(options)) => seeds::run(&options),
         Err(wrong) => {
             eprintln!("quorate-sim: {wrong}\n\n{HELP}");

@@ -98,8 +98,6 @@ pub struct Params {
     pub zookeeper: Option<zookeeper::Settings>,
     /// The cluster has Consul clients. Only [`zookeeper::draw`] adds them.
     pub consul: bool,
-    /// Members rebuild damaged stores. Only [`repairs::draw`](crate::repairs::draw) adds that.
-    pub repairs: Option<crate::repairs::Settings>,
 }
 
 impl Params {
@@ -164,7 +162,6 @@ impl Params {
             lying_disks: false,
             zookeeper: None,
             consul: false,
-            repairs: None,
         };
         rare_states::plan_faults(seed, &setting, &params.net, &mut params.plan);
         params

@@ -91,9 +91,7 @@ impl World {
             let scanned = Scanned {
                 found,
                 raft: drained.map(|process| process.node.raft()),
-                applied: process
-                    .filter(|process| !process.node.is_machine_stopped())
-                    .map(|process| (process.kv.applied().index, Index(process.reported_durable))),
+                applied: process.map(|process| (process.kv.applied().index, Index(process.reported_durable))),
             };
             nodes.insert(host.id, scanned);
         }

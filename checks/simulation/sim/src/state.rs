@@ -3,7 +3,7 @@
 
 use std::mem;
 
-use quorate_base::{LogId, NodeId, StateMachine};
+use quorate_base::{NodeId, StateMachine};
 use quorate_node::event::{Event, MachineOp, SnapshotOp, ToApply};
 use quorate_node::session::Answer;
 use quorate_raft::SnapMeta;
@@ -118,7 +118,6 @@ impl World {
         let Some(last) = entries.last().map(|entry| entry.at.index) else {
             return Ok(());
         };
-        self.check_store_is_used(id)?;
         for entry in &entries {
             self.checker.check_apply(id, entry)?;
             let process = self.process(id).expect("its machine is at work");
@@ -212,52 +211,45 @@ impl World {
     }
 
     fn restore_snapshot(&mut self, id: NodeId, meta: SnapMeta) -> Result<(), Failure> {
-        if !self.replace_store(id, meta.last)? {
-            return Ok(());
-        }
-        self.step_node(id, Event::Restored(meta.last))?;
-        self.report_durable(id)
-    }
-
-    /// Restores the staged snapshot. Returns whether the process continues.
-    pub(crate) fn replace_store(&mut self, id: NodeId, at: LogId) -> Result<bool, Failure> {
         let process = self.process(id).expect("its machine is at work");
         let result = catch(|| {
-            let restored = process.restore(at);
+            let restored = process.restore(meta.last);
             restored.map_err(|error| format!("restoring: {error}"))
         });
         if self.settle(id, result)?.is_none() {
-            return Ok(false);
+            return Ok(());
         }
-        self.trace
-            .mark(Topic::Snapshot, self.now, Some(id), format_args!("restored {at}"));
+        self.trace.mark(
+            Topic::Snapshot,
+            self.now,
+            Some(id),
+            format_args!("restored {}", meta.last),
+        );
         let kv = &self.process(id).expect("settled").kv;
-        if kv.applied() != at {
-            let what = format!("S12: n{id} restored {at} and is at {}", kv.applied());
+        if kv.applied() != meta.last {
+            let what = format!("S12: n{id} restored {} and is at {}", meta.last, kv.applied());
             return Err(Failure::Correctness(what));
         }
         self.zookeeper_restored(id)?;
         if !self.check_hash(id)? {
-            return Ok(false);
+            return Ok(());
         }
-        self.host(id).installed = at.index;
+        self.host(id).installed = meta.last.index;
         self.note_for_backup(id);
         self.load_sessions(id)?;
         if self.process(id).is_none() {
-            return Ok(false);
+            return Ok(());
         }
         self.publish(id)?;
         let process = self.process(id).expect("settled");
         // The damage was in the file that this snapshot has replaced.
         (process.installing, process.met_damage, process.last_job) = (false, false, false);
-        Ok(true)
+        self.step_node(id, Event::Restored(meta.last))?;
+        self.report_durable(id)
     }
 
     pub(crate) fn snapshot_op(&mut self, id: NodeId, op: SnapshotOp) -> Result<(), Failure> {
         let (run, delay) = (self.hosts[&id].run, 500 * US);
-        if matches!(op, SnapshotOp::Open { .. }) {
-            self.check_store_is_used(id)?;
-        }
         // An earlier operation of the node may have ended the process.
         let Some(process) = self.process(id) else {
             return Ok(());
@@ -323,7 +315,7 @@ impl World {
         let Some(process) = self.process(id) else {
             return Ok(());
         };
-        if process.job.is_some() || process.node.is_machine_stopped() {
+        if process.job.is_some() {
             return Ok(());
         }
         let out = process.reported_space == quorate_node::Space::Out;
@@ -371,7 +363,7 @@ impl World {
     }
 
     /// Tells the node when more of the state machine has become durable.
-    pub(crate) fn report_durable(&mut self, id: NodeId) -> Result<(), Failure> {
+    fn report_durable(&mut self, id: NodeId) -> Result<(), Failure> {
         let Some(process) = self.process(id) else {
             return Ok(());
         };

@@ -125,7 +125,6 @@ impl World {
         self.note_leader();
         self.note_membership()?;
         self.carry_out(id, effects)?;
-        self.carry_out_repairs(id)?;
         if self.process(id).is_some() {
             self.set_wake(id);
             self.watch_leadership(id);

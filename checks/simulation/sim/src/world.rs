@@ -32,7 +32,7 @@ use crate::rng::Rng;
 use crate::trace::{Nanos, Number, Trace, View};
 use crate::triggers::WaitingFault;
 use crate::watches::WatchClient;
-use crate::{consul, repairs, zookeeper};
+use crate::{consul, zookeeper};
 
 /// A future event. An event with a `run` is void once that process has ended.
 pub(crate) enum Happening {
@@ -118,8 +118,6 @@ pub(crate) enum Happening {
     ZooKeeper(zookeeper::Event),
     /// An event of the Consul workload.
     Consul(consul::Event),
-    /// An event of the repair of stores.
-    Repair(repairs::Event),
 }
 
 impl Happening {
@@ -144,7 +142,6 @@ impl Happening {
             | Happening::Renewal { id, run, .. }
             | Happening::Gathered { id, run }
             | Happening::ZooKeeper(zookeeper::Event::Member { id, run, .. })
-            | Happening::Repair(repairs::Event::Member { id, run, .. })
             | Happening::Completion { id, run, .. } => Some((*id, *run)),
             _ => None,
         }
@@ -230,7 +227,6 @@ pub struct World {
     /// Set if the cluster has ZooKeeper clients.
     pub(crate) zookeeper: Option<Box<zookeeper::Workload>>,
     pub(crate) consul: consul::Workload,
-    pub(crate) repairs: repairs::Workload,
 }
 
 impl World {
@@ -269,7 +265,6 @@ impl World {
             backup: None,
             zookeeper: None,
             consul: consul::Workload::default(),
-            repairs: repairs::Workload::default(),
             steps: 0,
             config_seen: (Index::ZERO, founding.clone()),
             founding,
@@ -318,7 +313,6 @@ impl World {
         }
         world.start_zookeeper();
         world.start_consul();
-        world.start_repairs();
         world
     }
 
@@ -444,7 +438,7 @@ impl World {
             Happening::MachineTurn { id, .. } => self.machine_turn(id),
             Happening::JobTurn { id, .. } => self.job_turn(id),
             Happening::Completion { id, event, .. } => self.step_node(id, event),
-            Happening::LocalRead { id, token, .. } => self.serve_local_read(id, token),
+            Happening::LocalRead { id, token, .. } => self.serve_read(id, token),
             Happening::HubTurn { id, .. } => self.hub_turn(id),
             Happening::HistoryTurn { id, .. } => self.read_history(id),
             Happening::LeaseTurn { id, turn, .. } => self.lease_turn(id, turn),
@@ -468,7 +462,6 @@ impl World {
             Happening::CheckWaiting => Ok(()),
             Happening::ZooKeeper(event) => self.zookeeper_event(event),
             Happening::Consul(event) => self.consul_event(event),
-            Happening::Repair(event) => self.repair_event(event),
             Happening::Flap(flapping) => {
                 self.flap(flapping);
                 Ok(())

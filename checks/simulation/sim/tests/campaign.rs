@@ -14,7 +14,6 @@ fn campaign(seeds: u64) -> Campaign {
         threads: 2,
         twice: false,
         zookeeper: false,
-        repairs: false,
         tiny: false,
     }
 }

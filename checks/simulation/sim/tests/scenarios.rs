@@ -8,8 +8,6 @@ mod leases;
 mod log_damage;
 mod membership;
 mod partial_connectivity;
-mod rejoin;
-mod repairs;
 mod staged_snapshots;
 mod stalled_disks;
 mod stalled_machines;

@@ -35,7 +35,6 @@ fn campaign(first: u64, seeds: u64) -> Campaign {
         threads: std::thread::available_parallelism().map_or(2, usize::from),
         twice: false,
         zookeeper: false,
-        repairs: false,
         tiny: false,
     }
 }

@@ -46,7 +46,6 @@ fn campaign(seeds: u64) -> Campaign {
         threads: std::thread::available_parallelism().map_or(2, usize::from),
         twice: false,
         zookeeper: true,
-        repairs: false,
         tiny: false,
     }
 }

@@ -9,15 +9,12 @@ pub const HELP: &str = "\
 Simulates whole clusters under faults, one seed after the other, and checks every step.
 
 usage: quorate-sim [--seeds N] [--seed S] [--operations N] [--threads T] [--twice] [--json FILE]
-                   [--matrix LEAST] [--zookeeper | --repairs] [--tiny]
-       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper | --repairs] [--tiny]
+                   [--matrix LEAST] [--zookeeper] [--tiny]
+       quorate-sim --seed S --trace [FILE.html [--events N]] [--lying-disks] [--zookeeper] [--tiny]
        quorate-sim --groups [--seeds N] [--seed S] [--threads T] [--twice | --trace]
-       quorate-sim --rejoin [--seeds N] [--seed S]
 
   --groups        simulate hosts with many groups, instead of a server with one
-  --rejoin        simulate members that lose their data and rejoin under new IDs
   --zookeeper     replace most etcd clients with ZooKeeper clients, and add Consul clients in odd seeds
-  --repairs       damage stores, which are then rebuilt from a peer
   --tiny          let the seed also shrink the limits that are otherwise fixed, such as the store's cache
   --seeds N       run N seeds (default 100, or 1 with --seed)
   --seed S        begin with seed S (default 0)
@@ -54,8 +51,6 @@ pub struct Options {
     pub campaign: Campaign,
     /// They simulate hosts with many groups.
     pub groups: bool,
-    /// They simulate members that rejoin.
-    pub rejoin: bool,
     /// How they are shown.
     pub show: Show,
     /// The disks of the one shown seed lie about syncs.
@@ -83,9 +78,7 @@ struct Given {
     threads: Option<u64>,
     events: Option<u64>,
     groups: bool,
-    rejoin: bool,
     zookeeper: bool,
-    repairs: bool,
     tiny: bool,
     twice: bool,
     lying_disks: bool,
@@ -111,9 +104,7 @@ pub fn parse(args: impl Iterator<Item = String>) -> Result<Wanted, String> {
             "--json" => given.json = Some(value()?.into()),
             "--lying-disks" => given.lying_disks = true,
             "--groups" => given.groups = true,
-            "--rejoin" => given.rejoin = true,
             "--zookeeper" => given.zookeeper = true,
-            "--repairs" => given.repairs = true,
             "--tiny" => given.tiny = true,
             "--twice" => given.twice = true,
             "--trace" => given.trace = Some(args.next_if(|next| !next.starts_with('-')).map(PathBuf::from)),
@@ -147,18 +138,11 @@ impl Given {
             return Err("--lying-disks is for one seed that --trace shows".to_owned());
         }
         let has_report = self.json.is_some() || self.matrix.is_some() || matches!(self.trace, Some(Some(_)));
-        if self.repairs && (self.groups || self.zookeeper) {
-            return Err("--repairs goes with neither --groups nor --zookeeper".to_owned());
-        }
-        if self.tiny && (self.groups || self.rejoin) {
-            return Err("--tiny goes with neither --groups nor --rejoin".to_owned());
+        if self.tiny && self.groups {
+            return Err("--tiny does not go with --groups".to_owned());
         }
         if self.groups && (has_report || self.operations.is_some() || self.lying_disks || self.zookeeper) {
             return Err("--groups takes only --seeds, --seed, --threads, --twice and --trace".to_owned());
-        }
-        let has_mode = self.groups || self.zookeeper || self.twice || self.trace.is_some();
-        if self.rejoin && (has_report || has_mode || self.operations.or(self.threads).is_some()) {
-            return Err("--rejoin takes only --seeds and --seed".to_owned());
         }
         let cores = std::thread::available_parallelism().map_or(1, |n| n.get());
         let campaign = Campaign {
@@ -168,7 +152,6 @@ impl Given {
             threads: self.threads.map_or(cores, |threads| threads.max(1) as usize),
             twice: self.twice,
             zookeeper: self.zookeeper,
-            repairs: self.repairs,
             tiny: self.tiny,
         };
         let show = match self.trace {
@@ -179,7 +162,6 @@ impl Given {
         Ok(Options {
             campaign,
             groups: self.groups,
-            rejoin: self.rejoin,
             show,
             lying_disks: self.lying_disks,
             matrix: self.matrix,
@@ -228,7 +210,6 @@ mod tests {
             "--groups --seed 1 --trace a.html",
             "--groups --zookeeper",
             "--groups --tiny",
-            "--rejoin --twice",
             "-x",
         ] {
             assert!(options(wrong).is_err(), "{wrong}");
