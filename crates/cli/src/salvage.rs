@@ -2,6 +2,8 @@
 //! shows what is intact and what is lost, and changes the directory only after the cluster's ID was confirmed.
 
 mod store;
+#[cfg(test)]
+mod tests;
 
 use std::fmt::Write as _;
 use std::io::{self, BufRead, IsTerminal};

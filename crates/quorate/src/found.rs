@@ -116,7 +116,7 @@ pub fn found(
 }
 
 /// A number that depends on all bits of both.
-fn mixed(cluster: u64, state: u64) -> u64 {
+pub(crate) fn mixed(cluster: u64, state: u64) -> u64 {
     // The finalizer of splitmix64.
     let mut mixed = cluster ^ state.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ mixed >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -51,16 +51,16 @@ use crate::opened::{random, unusable};
 use crate::start::open_directory;
 pub(crate) use files::check_finished;
 use files::{Marker, SetAside};
-use owner::Owner;
+use owner::{Owner, damaged_records};
 
 /// What a salvage keeps, and what is lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Report {
     /// The cluster to which the directory belongs. If that was lost with the `identity` file, the ID of the log stands
-    /// in for it.
+    /// in for it, or else a number that depends on the last entry.
     pub cluster: u64,
-    /// The member.
+    /// The member. If neither the `identity` file nor the log names it, it gets the ID 1.
     pub id: NodeId,
     /// Its name.
     pub name: String,
@@ -274,6 +274,9 @@ pub fn salvage_on<S: StateMachine>(
         .map_err(cannot_write())?;
     let mut finish = || {
         let cluster = random()?;
+        damaged_records(&*disk, dir)
+            .into_iter()
+            .try_for_each(|name| disk.remove(name))?;
         Boots::make(&*disk, identity.incarnation())?;
         identity.replace_cluster(&*disk, cluster, first, &mut random)?;
         Marker::remove(&*disk).map(|()| cluster)
@@ -305,23 +308,32 @@ fn examine<S: StateMachine>(
     });
     let (owner, identity_damage) = Owner::read(&**disk, &*damaged, dir)?;
     Kind::OneGroup.claim(&**disk, dir, false)?;
-    let ledger =
-        Ledger::load(&**disk).map_err(StartError::io(format!("read {}", dir.join(LEDGER).display())))?;
-    let machine = match (marker, ledger.damage()) {
+    let recorded = match Ledger::load(&**disk) {
+        Ok(ledger) => ledger.damage().map(ToString::to_string),
+        // As with a corrupt file: it may have recorded damage.
+        Err(error) if is_bad_sector(&error) => Some(format!("the file `{LEDGER}` cannot be read: {error}")),
+        Err(error) => {
+            return Err(StartError::io(format!("read {}", dir.join(LEDGER).display()))(error).into());
+        }
+    };
+    let machine = match (marker, recorded) {
         (Some(marker), _) if marker.replaces_machine => {
             Err("an interrupted salvage has found that".to_owned())
         }
         // Checksums do not show that a state has diverged.
-        (_, Some(damage)) => Err(damage.to_string()),
+        (_, Some(damage)) => Err(damage),
         (_, None) => verify_machine(disk, open)?,
     };
     let mut applied = machine.as_ref().ok().copied();
     let mut machine_damage = machine
         .err()
         .map(|why| format!("the state machine is damaged: {why}"));
-    let is_otherwise_intact = marker.is_none() && identity_damage.is_none() && machine_damage.is_none();
     let mut damage: Vec<String> = identity_damage.into_iter().collect();
     damage.extend(machine_damage.clone());
+    for name in damaged_records(&**disk, dir) {
+        damage.push(format!("`{name}` is corrupt or unreadable"));
+    }
+    let is_otherwise_intact = marker.is_none() && damage.is_empty();
 
     let read_log = |base: Option<LogId>| {
         let (mut salvage, mut damage) = (Salvage::new(base.unwrap_or(LogId::ZERO)), Vec::new());
@@ -333,9 +345,9 @@ fn examine<S: StateMachine>(
         Ok::<_, StartError>((salvage.finish(owner.alone()), damage))
     };
     let (mut log, mut log_damage) = read_log(applied)?;
-    let is_replaced_by_log = log.kept > LogId::ZERO && log.kept.index == log.last && !log.may_continue;
     let mut is_partial = false;
-    if let (Some(partial), Some(why), false) = (partial, &mut machine_damage, is_replaced_by_log) {
+    // Even a log that looks complete may have lost its end, which only the state machine shows.
+    if let (Some(partial), Some(why)) = (partial, &mut machine_damage) {
         match partial.inspect(damaged.clone()) {
             Ok(at) if at.index > log.kept.index => {
                 (applied, is_partial) = (Some(at), true);
@@ -366,7 +378,7 @@ fn examine<S: StateMachine>(
     let mut boot = Boot::new();
     log.records.iter().for_each(|record| boot.record(record.clone()));
     let survey = boot.survey().map_err(unusable(dir))?;
-    let identity = owner.into_identity(&**disk, dir, &survey.config)?;
+    let identity = owner.into_identity(&**disk, dir, &survey)?;
     let report = Report {
         cluster: marker.map_or(identity.cluster(), |marker| marker.cluster),
         id: identity.member(),

@@ -14,7 +14,7 @@ use quorate_base::Disk;
 use super::identity::is_bad_sector;
 use crate::error::StartError;
 
-const NAME: &str = "refused";
+pub(crate) const NAME: &str = "refused";
 const STAGING: &str = "refused.new";
 /// The length of the file. Zeros follow the text.
 const LEN: usize = 4096;

@@ -1,25 +1,32 @@
 //! Finds out whose data a salvage reads. If the `identity` file is lost, the other files have all that a new cluster
-//! needs of it: each segment names its log, and the log names the members.
+//! needs of it: each segment names its log, and the log names the members. If the log is lost as well, the state
+//! machine gets a new owner.
 
 use std::io;
 use std::path::Path;
 
 use quorate_base::{Disk, NodeId};
-use quorate_node::known_peers::{self, KnownPeers};
+use quorate_node::Survey;
+use quorate_node::known_peers::{self, KnownPeers, KnownPeersError};
 use quorate_raft::Membership;
 use quorate_wal::{Item, Located};
 
 use super::SalvageError;
-use crate::data_dir::identity::{self, Claim, Identity};
+use crate::data_dir::files::Role;
+use crate::data_dir::identity::{self, Claim, Identity, is_bad_sector};
+use crate::data_dir::refused;
 use crate::error::StartError;
-use crate::found::check_complete;
+use crate::found::{check_complete, mixed};
 use crate::group::membership::Member;
 use crate::opened::random;
+
+/// The ID of a member that no file names.
+const UNKNOWN_MEMBER: NodeId = NodeId(1);
 
 /// What is left of a directory's identity.
 pub(super) enum Owner {
     Known(Box<Identity>),
-    Lost { log: u64 },
+    Lost { log: Option<u64> },
 }
 
 impl Owner {
@@ -40,29 +47,42 @@ impl Owner {
         };
         // A restore writes the identity last.
         check_complete(disk, dir)?;
-        let Some(log) = log_identity(segments, dir)? else {
-            return Err(error.map_or(SalvageError::Nothing, SalvageError::Open));
+        let list = |disk: &dyn Disk| {
+            disk.list()
+                .map_err(StartError::io(format!("read {}", dir.display())))
         };
+        // Opening the state machine could create files in a directory that is not a member's.
+        let names = [list(disk)?, list(segments)?].concat();
+        if !names.iter().any(|name| Role::Essential.includes(name)) {
+            return Err(SalvageError::Nothing);
+        }
+        let log = log_identity(segments, dir)?;
         let lost = error
             .as_ref()
             .map_or_else(|| format!("`{}` is missing", identity::NAME), describe);
-        let damage =
-            format!("{lost}. It is rebuilt from the log, whose ID stands in for the lost cluster ID");
+        let damage = if log.is_some() {
+            format!("{lost}. It is rebuilt from the log, whose ID stands in for the lost cluster ID")
+        } else {
+            format!(
+                "{lost}, and the log is lost too. The IDs shown are substitutes, and the next start names the member. \
+                 If the cluster has other members, use their data instead"
+            )
+        };
         Ok((Owner::Lost { log }, Some(damage)))
     }
 
-    /// The identity of the log.
+    /// The identity of the log. If that is unknown, no record passes its checksum.
     pub(super) fn log(&self) -> u64 {
         match self {
             Owner::Known(identity) => identity.log(),
-            Owner::Lost { log } => *log,
+            Owner::Lost { log } => log.unwrap_or_default(),
         }
     }
 
     /// The configuration of a member whose log has lost all of them.
     pub(super) fn alone(&self) -> Membership {
         let Owner::Known(identity) = self else {
-            return Membership::default();
+            return Membership::of([UNKNOWN_MEMBER]);
         };
         let id = identity.member();
         let member = Member {
@@ -80,8 +100,9 @@ impl Owner {
         self,
         disk: &dyn Disk,
         dir: &Path,
-        config: &Membership,
+        survey: &Survey,
     ) -> Result<Identity, StartError> {
+        let Survey { config, last, .. } = survey;
         let log = match self {
             Owner::Known(identity) => return Ok(*identity),
             Owner::Lost { log } => log,
@@ -94,14 +115,35 @@ impl Owner {
         let about = config.about.get(&member);
         let name = about.map(|about| Member::decode(member, about).name);
         let claim = Claim {
-            cluster: log,
+            // The operator confirms this ID, so every inspection must show the same one.
+            cluster: log.unwrap_or_else(|| mixed(last.term.0, last.index.0)),
             member,
             name: &name.unwrap_or_default(),
             token: None,
             joins: false,
         };
-        Identity::for_log(&claim, log, &mut random).map_err(StartError::io("generate a random number"))
+        log.map_or_else(random, Ok)
+            .and_then(|log| Identity::for_log(&claim, log, &mut random))
+            .map_err(StartError::io("generate a random number"))
     }
+}
+
+/// The damaged records of the former cluster that would prevent any start. The new cluster does not need them.
+pub(super) fn damaged_records(disk: &dyn Disk, dir: &Path) -> Vec<&'static str> {
+    // An intact record has no effect on another cluster or incarnation, here 0.
+    let peers = match KnownPeers::load(disk, 0, NodeId::ZERO) {
+        Ok(_) => false,
+        Err(KnownPeersError::Io(error)) => is_bad_sector(&error),
+        Err(KnownPeersError::Damaged(_)) => read_peers(disk).is_none(),
+    };
+    let refusal = matches!(refused::check(disk, dir, 0), Err(StartError::Refused { .. }));
+    [
+        peers.then_some(known_peers::FILE),
+        refusal.then_some(refused::NAME),
+    ]
+    .into_iter()
+    .flatten()
+    .collect()
 }
 
 /// Says what is wrong, without the advice to run a salvage.
@@ -126,9 +168,11 @@ fn log_identity(segments: &dyn Disk, dir: &Path) -> Result<Option<u64>, StartErr
     let inspected = quorate_wal::inspect(segments, visit);
     match inspected {
         // The salvage itself deals with unreadable records.
-        Err(error) if found.is_none() => Err(StartError::io(format!("read the log in {}", dir.display()))(
-            io::Error::other(error),
-        )),
+        Err(error) if found.is_none() && !is_bad_sector(&error.source) => {
+            Err(StartError::io(format!("read the log in {}", dir.display()))(
+                io::Error::other(error),
+            ))
+        }
         _ => Ok(found),
     }
 }
