@@ -84,6 +84,12 @@ impl Kv {
         Ok(kv)
     }
 
+    /// An empty store that writes no files.
+    #[doc(hidden)]
+    pub fn in_memory() -> io::Result<Kv> {
+        Kv::of(Store::placeholder()?)
+    }
+
     /// Verifies the store's file, on another thread.
     pub fn scrubber(&self) -> Scrubber {
         self.store.scrubber()
