@@ -42,7 +42,7 @@ pub fn recover_and_bump(
         }
         Ok(kv)
     };
-    let recovered = recovery.run_and_amend(dir, open, |kv| {
+    let recovered = recovery.run_checked_and_amend(dir, open, Some(Kv::in_memory), |kv| {
         let mut store = Replay(kv);
         // Ending sessions clears the alarms. Unlike in a restore, the member that they concern lives on.
         let alarms = store.0.alarms();

@@ -42,7 +42,7 @@ pub fn verify(dir: &Path) -> Result<(Remains, i64), RecoverError> {
 /// # Errors
 /// See [`quorate::recover::recover`].
 pub fn recover(dir: &Path, cluster: u64) -> Result<Recovered, RecoverError> {
-    quorate::recover::recover(dir, cluster, open_verified)
+    recover_with(dir, Recovery::of(cluster))
 }
 
 /// Like [`recover`], with options.
@@ -50,7 +50,7 @@ pub fn recover(dir: &Path, cluster: u64) -> Result<Recovered, RecoverError> {
 /// # Errors
 /// See [`quorate::recover::recover`].
 pub fn recover_with(dir: &Path, recovery: Recovery) -> Result<Recovered, RecoverError> {
-    recovery.run(dir, open_verified)
+    recovery.run_checked(dir, open_verified, Some(Kv::in_memory))
 }
 
 /// The store without a server around it.

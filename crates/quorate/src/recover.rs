@@ -7,6 +7,8 @@
 //! If one of the other members comes back, the new cluster refuses it, since it has another id.
 //!
 //! The new cluster has no second copy to repair from, so a recovery first [verifies](verify) the state machine.
+//! Later members get that state, even if it has diverged from the log. If a comparison has disputed it, a copy of the log
+//! is kept: in the subdirectory `quorate-kept-N`, or as `NAME.outvoted-N` on the application's own disk.
 //!
 //! ```no_run
 //! use quorate::recover;
@@ -25,6 +27,7 @@
 
 mod amend;
 mod catalog;
+mod former_log;
 mod intact;
 pub(crate) mod places;
 
@@ -39,6 +42,7 @@ use quorate_node::event::MachineOp;
 use quorate_node::{NodeConfig, Survey};
 use thiserror::Error;
 
+use crate::data_dir::history;
 use crate::data_dir::identity::Identity;
 use crate::data_dir::kind::Kind;
 use crate::error::StartError;
@@ -48,6 +52,7 @@ use crate::start::open_directory;
 pub(crate) use amend::check_finished;
 pub use amend::is_interrupted;
 pub use catalog::{CatalogRecoveryError, RecoveredCatalog, recover_catalog, recover_catalog_on};
+use former_log::{Empty, Place, Replayable};
 
 /// The data that one member still has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -223,7 +228,7 @@ pub fn recover_on<S: StateMachine>(
     cluster: u64,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Recovered, RecoverError> {
-    Recovery::of(cluster).run_on(disk, dir, open)
+    Recovery::of(cluster).run_on(disk, dir, open, None, Place::SameDisk)
 }
 
 /// Like [`recover`], and also changes the state with which the new cluster begins. For example, it may raise a
@@ -259,7 +264,7 @@ pub fn recover_and_amend_on<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     amend: impl FnOnce(S) -> io::Result<LogId>,
 ) -> Result<Recovered, RecoverError> {
-    Recovery::of(cluster).run_and_amend_on(disk, dir, open, amend)
+    Recovery::of(cluster).run_and_amend_on(disk, dir, open, amend, None, Place::SameDisk)
 }
 
 /// A recovery with options.
@@ -295,11 +300,23 @@ impl Recovery {
         dir: &Path,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     ) -> Result<Recovered, RecoverError> {
+        self.run_checked(dir, open, None)
+    }
+
+    /// Like [`run`](Recovery::run). With an `empty` machine to replay the log into, this also keeps the log after a
+    /// divergence that no comparison has found.
+    #[doc(hidden)]
+    pub fn run_checked<S: StateMachine>(
+        self,
+        dir: &Path,
+        open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+        empty: Option<Empty<S>>,
+    ) -> Result<Recovered, RecoverError> {
         if !fs::is_dir(dir) {
             return Err(RecoverError::Nothing);
         }
         let (disk, _lock) = open_directory(dir)?;
-        self.run_on(disk, dir, open)
+        self.run_on(disk, dir, open, empty, Place::Below(dir))
     }
 
     /// See [`recover_and_amend`].
@@ -312,11 +329,23 @@ impl Recovery {
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         amend: impl FnOnce(S) -> io::Result<LogId>,
     ) -> Result<Recovered, RecoverError> {
+        self.run_checked_and_amend(dir, open, None, amend)
+    }
+
+    /// See [`run_checked`](Recovery::run_checked).
+    #[doc(hidden)]
+    pub fn run_checked_and_amend<S: StateMachine>(
+        self,
+        dir: &Path,
+        open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+        empty: Option<Empty<S>>,
+        amend: impl FnOnce(S) -> io::Result<LogId>,
+    ) -> Result<Recovered, RecoverError> {
         if !fs::is_dir(dir) {
             return Err(RecoverError::Nothing);
         }
         let (disk, _lock) = open_directory(dir)?;
-        self.run_and_amend_on(disk, dir, open, amend)
+        self.run_and_amend_on(disk, dir, open, amend, empty, Place::Below(dir))
     }
 
     fn run_on<S: StateMachine>(
@@ -324,9 +353,12 @@ impl Recovery {
         disk: Arc<dyn Disk>,
         dir: &Path,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
+        empty: Option<Empty<S>>,
+        place: Place<'_>,
     ) -> Result<Recovered, RecoverError> {
         let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
+        examined.choose_state(&disk, dir, empty, place)?;
         let recovered = examined.replace_cluster(&*disk, dir, self)?;
         open_log(&mut examined.identity, &disk, dir)?;
         if examined.interrupted.is_some() {
@@ -341,6 +373,8 @@ impl Recovery {
         dir: &Path,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         amend: impl FnOnce(S) -> io::Result<LogId>,
+        empty: Option<Empty<S>>,
+        place: Place<'_>,
     ) -> Result<Recovered, RecoverError> {
         let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
@@ -352,6 +386,7 @@ impl Recovery {
                 .into(),
         }));
         };
+        examined.choose_state(&disk, dir, empty, place)?;
         amend::mark(&*disk, self.cluster).map_err(cannot_write(dir))?;
         let recovered = examined.replace_cluster(&*disk, dir, self)?;
         let (mut wal, log) = open_log(&mut examined.identity, &disk, dir)?;
@@ -379,9 +414,39 @@ struct Examined<S> {
     /// What a start would ask of the state machine before it applies entries.
     first_ops: Vec<MachineOp>,
     interrupted: Option<amend::Interrupted>,
+    replayable: Option<Replayable>,
 }
 
-impl<S> Examined<S> {
+impl<S: StateMachine> Examined<S> {
+    /// See [`former_log`].
+    fn choose_state(
+        &mut self,
+        disk: &Arc<dyn Disk>,
+        dir: &Path,
+        empty: Option<Empty<S>>,
+        place: Place<'_>,
+    ) -> Result<(), StartError> {
+        let keep = || {
+            let action = format!("keep a copy of the log in {}", dir.display());
+            former_log::keep(&**disk, place).map_err(StartError::io(action))
+        };
+        let is_disputed = history::load(&**disk, dir, &self.identity).is_disputed;
+        let Some(log) = self.replayable.take() else {
+            return if is_disputed { keep() } else { Ok(()) };
+        };
+        let (mut wal, _) = open_log(&mut self.identity, disk, dir)?;
+        let agrees = empty.map(|empty| log.yields(&wal, &mut self.machine, empty));
+        match agrees
+            .transpose()
+            .map_err(StartError::io("compare the state with its log"))?
+        {
+            Some(true) => return Ok(()),
+            None if !is_disputed => {}
+            Some(false) | None => keep()?,
+        }
+        log.drop_first_entry(&mut wal).map_err(cannot_write(dir))
+    }
+
     fn confirm(&self, named: u64) -> Result<(), RecoverError> {
         let found = self.remains.cluster;
         let earlier = self.interrupted.as_ref().and_then(|earlier| earlier.cluster);
@@ -451,7 +516,7 @@ fn examine<S: StateMachine>(
     }
     // The node never runs. This is only for the checks.
     let config = NodeConfig::new(id, 1, 1);
-    let (_, first_ops) = boot
+    let (node, first_ops) = boot
         .finish(config, None, applied, machine.durable())
         .map_err(unusable(dir))?;
     let remains = Remains {
@@ -466,6 +531,7 @@ fn examine<S: StateMachine>(
         membership: Membership::of(&survey.config),
     };
     Ok(Examined {
+        replayable: Replayable::of(node.raft(), &machine),
         identity,
         survey,
         remains,

@@ -10,6 +10,7 @@ use quorate::recover::{self, RecoverError};
 use quorate::*;
 use quorate_conformance::{CrashDisk, MemDisk};
 use quorate_node::handshake::{AUTOMATIC_LEVEL, FEATURE_LEVEL};
+use quorate_node::history::HistoryFile;
 
 /// A cluster with the sum 7. One member is left and stopped. Its log has a further command 8 that no other
 /// member has.
@@ -251,6 +252,42 @@ async fn an_amending_recovery_replays_each_command_at_its_feature_level() {
         Ok(machine.applied())
     };
     recover::recover_and_amend(dir, CLUSTER, Sum::open, amend).unwrap();
+}
+
+#[tokio::test]
+async fn no_recovery_lets_a_member_replay_the_log_and_each_keeps_that_of_a_disputed_state() {
+    for (kind, is_disputed) in [(0, false), (0, true), (1, true), (2, true)] {
+        let dir = TempDir::new();
+        let dir = dir.path();
+        let node = start(alone(dir), Sum::open).await.unwrap();
+        within(node.0.propose(add(1))).await.unwrap();
+        stop(node).await;
+        let disk = Arc::new(DirDisk::open(dir).unwrap());
+        let mut history = HistoryFile::load(&*disk).unwrap().unwrap();
+        history.provenance.is_disputed = is_disputed;
+        history.save(&*disk).unwrap();
+
+        let recovered = match kind {
+            0 => recover::recover(dir, CLUSTER, Sum::open),
+            1 => recover::recover_and_amend(dir, CLUSTER, Sum::open, |sum| Ok(sum.applied())),
+            _ => recover::recover_on(disk, dir, CLUSTER, Sum::open),
+        };
+        let mut config = alone(dir);
+        config.cluster = recovered.unwrap().cluster;
+        let node = start(config, Sum::open).await.unwrap();
+        assert_eq!(sum_at(&node.0).await, 1);
+        assert!(node.0.log_reader().read(Index(1), Index(1), 1).await.is_err());
+        stop(node).await;
+
+        let kept = dir.join("quorate-kept-1");
+        assert_eq!(dir.join("wal-0000000000000001.outvoted-1").exists(), kind == 2);
+        assert_eq!(kept.exists(), is_disputed && kind != 2);
+        if kept.exists() {
+            let node = start(alone(&kept), Sum::open).await.unwrap();
+            assert_eq!(sum_at(&node.0).await, 1, "the copy yields the log's state");
+            stop(node).await;
+        }
+    }
 }
 
 #[tokio::test]

@@ -74,8 +74,19 @@ pub(super) fn apply_log(
     machine: &mut impl StateMachine,
     wal: &Wal,
     last: LogId,
-    mut level: u32,
+    level: u32,
 ) -> io::Result<()> {
+    replay_log(machine, wal, last, level)?;
+    flush(machine, FLUSH_TIMEOUT)
+}
+
+/// The same, without making them durable. Returns the feature level at `last`.
+pub(super) fn replay_log(
+    machine: &mut impl StateMachine,
+    wal: &Wal,
+    last: LogId,
+    mut level: u32,
+) -> io::Result<u32> {
     machine.level(level);
     while machine.applied().index < last.index {
         let bodies = wal.read(machine.applied().index.next(), last.index, READ_BYTES);
@@ -93,7 +104,7 @@ pub(super) fn apply_log(
             replay(machine, at, command.as_ref())?;
         }
     }
-    flush(machine, FLUSH_TIMEOUT)
+    Ok(level)
 }
 
 /// Makes the log start after `applied`, which is at or beyond its end.
