@@ -7,6 +7,7 @@ pub mod budget;
 pub(crate) mod caller;
 pub(crate) mod capacity;
 pub(crate) mod disks;
+mod dispute;
 pub(crate) mod flow_control;
 pub(crate) mod lifecycle;
 pub(crate) mod list_threads;
@@ -16,6 +17,7 @@ pub(crate) mod results;
 pub(crate) mod views;
 pub(crate) mod workers;
 
+use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -49,6 +51,13 @@ pub struct Gate {
     results: Arc<Results>,
     pub workers: Arc<Workers>,
     pub(crate) list_threads: ListThreads,
+    ignores_disputes: bool,
+}
+
+impl fmt::Debug for Gate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Gate").finish_non_exhaustive()
+    }
 }
 
 impl Gate {
@@ -71,6 +80,7 @@ impl Gate {
             results,
             workers: Arc::new(Workers::new()),
             list_threads: ListThreads::new(),
+            ignores_disputes: false,
         }
     }
 

@@ -35,7 +35,10 @@ impl Handles {
         consul: Arc<consul::Shared>,
     ) -> Handles {
         let cluster = Arc::new(Cluster {
-            common: common.clone(),
+            common: Common {
+                gate: common.gate.ignoring_disputes(),
+                ..common.clone()
+            },
             state: cluster,
         });
         Handles {
@@ -62,7 +65,7 @@ impl Handles {
     /// The same member, for requests on the thread of another runtime.
     pub fn for_thread(&self, runtime: &Runtime) -> Handles {
         let common = Common {
-            gate: self.gate.for_thread(runtime),
+            gate: self.gate().for_thread(runtime),
             ..Common::clone(self)
         };
         Handles::new(
@@ -78,8 +81,9 @@ impl Handles {
 /// For the diagnostics; see [`internals`](crate::internals).
 #[doc(hidden)]
 impl Handles {
+    /// The keyspaces' gate. Unlike the cluster's, it refuses the data of a disputed store.
     pub fn gate(&self) -> &Gate {
-        &self.gate
+        &self.etcd.gate
     }
 
     pub fn records(&self) -> &Records {

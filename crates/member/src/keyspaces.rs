@@ -18,7 +18,7 @@ const REFUSAL_POLL: Duration = Duration::from_millis(100);
 pub(crate) async fn end_waits_when_refusing(handles: Arc<Handles>) {
     let follow = async {
         loop {
-            handles.refusing().await;
+            handles.gate().refusing().await;
             if let Some(tree) = handles.zookeeper.state.observer.get() {
                 tree.store_replaced();
             }

@@ -212,7 +212,8 @@ pub enum AlarmCommand {
     /// List active alarms
     #[command(after_help = "\
 While NOSPACE is active, puts and new leases are rejected. While CORRUPT is active, all changes to keys, lease \
-grants and revocations, and compactions are rejected. Reads and changes to users and roles still work.")]
+grants and revocations, and compactions are rejected. Changes to users and roles still work, and so do reads \
+unless the member's store is disputed.")]
     List(ClientArgs),
     /// Clear all alarms
     #[command(after_help = "\

@@ -22,7 +22,7 @@ impl pb::maintenance_server::Maintenance for Api {
             Ok(Wire::Activate) => AlarmAction::Activate,
             Ok(Wire::Deactivate) => AlarmAction::Deactivate,
             Err(_) => {
-                self.handles().admit(&caller).await.map_err(status)?;
+                self.handles().cluster.admit(&caller).await.map_err(status)?;
                 return Err(Status::invalid_argument("etcdserver: unknown alarm action"));
             }
         };
@@ -172,7 +172,7 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
         let (request, caller) = caller::split(request);
-        self.handles().admit_root(&caller).await.map_err(status)?;
+        self.handles().cluster.admit_root(&caller).await.map_err(status)?;
         match downgrade::Asked::of(request.action, &request.version)? {
             downgrade::Asked::Target(version) => {
                 // As in etcd, a member without a leader cannot tell.

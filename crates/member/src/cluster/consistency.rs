@@ -399,7 +399,8 @@ pub(crate) async fn raise(cluster: &Cluster, id: NodeId, remedy: &str) -> bool {
     }
     tracing::error!(
         member = hex(id),
-        "raising the CORRUPT alarm: writes are refused until `quorate alarm disarm` clears it. {remedy}"
+        "raising the CORRUPT alarm: writes, and reads from disputed stores, are refused until `quorate alarm disarm` \
+         clears it. {remedy}"
     );
     let alarm = Command::Alarm {
         action: AlarmAction::Activate,

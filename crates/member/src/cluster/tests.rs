@@ -104,6 +104,10 @@ impl Members {
         running.join().await.unwrap();
     }
 
+    pub fn handles(&self, id: u64) -> &Handles {
+        &self.running[&id].0
+    }
+
     pub fn disk(&self, id: u64) -> &MemDisk {
         &self.disks[id as usize - 1]
     }

@@ -13,7 +13,11 @@ impl Gate {
     /// which tells clients of all versions that the request was not executed.
     pub fn refusal(&self) -> Option<Error> {
         let repairing = (self.lifecycle() == Lifecycle::Repairing).then_some(Error::Joining);
-        repairing.or_else(|| self.check_withdrawn().err())
+        repairing.or_else(|| {
+            self.check_withdrawn()
+                .and_then(|()| self.check_undisputed())
+                .err()
+        })
     }
 
     /// Completes when this member has a [`refusal`](Self::refusal).
@@ -23,6 +27,7 @@ impl Gate {
             // This fails when the member is stopping.
             Ok(()) = async { lifecycle.wait_for(|now| *now == Lifecycle::Repairing).await.map(drop) } => Error::Joining,
             () = self.withdrawn() => Error::DiskFull,
+            error = self.disputed() => error,
         }
     }
 
@@ -51,6 +56,7 @@ impl Gate {
                 self.check_learner()?;
             }
         }
+        self.check_undisputed()?;
         Ok(Permit { gate: self, caller })
     }
 
@@ -105,9 +111,11 @@ impl Gate {
         }
     }
 
-    /// Waits until this member [serves](Lifecycle::is_serving), but no longer than a request may take.
+    /// Waits until this member [serves](Lifecycle::is_serving), but no longer than a request may take. Fails
+    /// if its store is [disputed](super::dispute).
     pub async fn ready(&self) -> Result<(), Error> {
-        self.until_serving(false).await
+        self.until_serving(false).await?;
+        self.check_undisputed()
     }
 
     async fn until_serving(&self, awaits_election: bool) -> Result<(), Error> {
@@ -153,7 +161,7 @@ impl Gate {
         match (self.lifecycle(), self.member.leader()) {
             (Lifecycle::Joining, None) | (Lifecycle::Repairing, _) => Err(Error::Joining),
             (Lifecycle::Joining, Some(_)) => self.ready().await,
-            _ => Ok(()),
+            _ => self.check_undisputed(),
         }
     }
 

@@ -131,7 +131,9 @@ impl KvMachine {
         let alarms = kv.alarms();
         let raised = |kind| alarms.iter().any(|alarm| alarm.kind == kind);
         let corrupt_alarm = raised(AlarmKind::Corrupt);
-        self.status.corrupt_alarm.store(corrupt_alarm, Relaxed);
+        if !self.status.corrupt_alarm.swap(corrupt_alarm, Relaxed) && corrupt_alarm {
+            self.status.corrupt_alarm_raised.notify_waiters();
+        }
         // CORRUPT refuses puts, too, and its error comes before that of NOSPACE.
         let no_space_alarm = raised(AlarmKind::NoSpace) && !corrupt_alarm;
         self.status.no_space_alarm.store(no_space_alarm, Relaxed);

@@ -16,6 +16,7 @@ pub struct StoreStatus {
     pub(super) no_space_alarm: AtomicBool,
     /// Whether the keys of some member are known to be damaged.
     pub(super) corrupt_alarm: AtomicBool,
+    pub(crate) corrupt_alarm_raised: Notify,
     /// Whether entries have waited for a flush since flow control last asked.
     pub(super) backlog: AtomicBool,
     pub(super) write_pressure: AtomicU32,

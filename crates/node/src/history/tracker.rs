@@ -39,6 +39,8 @@ pub struct HistoryStatus {
     pub is_suspended: bool,
     /// Its state was copied from another member's, and no comparison has confirmed it yet.
     pub is_copy: bool,
+    /// Its state has differed from another member's, and no comparison has confirmed it since.
+    pub is_disputed: bool,
 }
 
 /// See the module.
@@ -286,6 +288,7 @@ impl Tracker {
                 .collect(),
             is_suspended: self.is_suspended(),
             is_copy: own.source.is_some(),
+            is_disputed: own.is_disputed,
         };
         let current = (own.history, status);
         if self.published.as_ref() != Some(&current) {

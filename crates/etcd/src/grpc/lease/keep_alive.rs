@@ -48,7 +48,7 @@ impl Api {
             };
             let ended = tokio::select! {
                 ended = all => ended,
-                error = api.handles().interruption(&caller) => Err(status(error)),
+                error = api.handles().cluster.interruption(&caller) => Err(status(error)),
                 () = out.closed() => return,
             };
             if let Err(status) = ended {

@@ -1,5 +1,7 @@
 //! When members compare their stores, and what follows from each verdict.
 
+mod disputes;
+
 use std::pin::pin;
 
 use quorate_base::{Damage, DamageKind};

@@ -34,6 +34,9 @@ pub(crate) async fn answer(cluster: &Cluster, from: NodeId, message: RepairQuery
             cluster.can_repair_store()
         }
         RepairQuery::Blocked => {
+            // A repair tells nobody that the intact stores differ. A comparison does, and so keeps them from serving.
+            let node = cluster.node().clone();
+            quorate_env::spawn(async move { node.compare_states().await });
             let why = "Its store is damaged, and no majority agrees on a hash to repair it from";
             consistency::raise(cluster, from, why).await
         }

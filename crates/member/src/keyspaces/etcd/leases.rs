@@ -10,6 +10,7 @@ use bytes::Bytes;
 use quorate_kv::lease::granted_ttl;
 use quorate_kv::{Access, AuthError, Command, Response, reserved};
 
+use crate::gate::Gate;
 use crate::gate::permit::{Permit, Rows};
 use crate::gate::workers::Work;
 use crate::records::activity::{Client, Kind, Served};
@@ -127,16 +128,24 @@ impl Etcd {
         reserved::is_lease(id) && self.gate.auth.state().has_reserved_keys()
     }
 
-    /// Admits a stream of lease renewals. It should end at the next [`interruption`](crate::Common::interruption).
+    /// Admits a stream of lease renewals. It should end at the next [`interruption`](crate::Common::interruption) of the
+    /// [`Cluster`](crate::Cluster).
     ///
     /// # Errors
     /// If this member does not serve the request.
     pub async fn lease_renewer(self: &Arc<Self>, caller: Caller) -> Result<LeaseRenewer, Error> {
         self.check_leader(&caller).await?;
-        self.gate.admit_on_voter(&caller).await?;
+        // A renewal reveals no keys. Without renewals, all leases would expire when the alarm ends.
+        let gate = self.gate.ignoring_disputes();
+        gate.admit_on_voter(&caller).await?;
         let etcd = self.clone();
         let client = OnceLock::new();
-        Ok(LeaseRenewer { etcd, caller, client })
+        Ok(LeaseRenewer {
+            etcd,
+            gate,
+            caller,
+            client,
+        })
     }
 }
 
@@ -144,6 +153,7 @@ impl Etcd {
 #[derive(Debug)]
 pub struct LeaseRenewer {
     etcd: Arc<Etcd>,
+    gate: Gate,
     caller: Caller,
     /// The caller as the owner of leases, from its first renewal on.
     client: OnceLock<Arc<Client>>,
@@ -165,7 +175,7 @@ impl LeaseRenewer {
     /// # Errors
     /// See [`Error`]. A renewal is always safe to retry.
     pub async fn renew(&self, ids: &[i64]) -> Result<Renewed, Error> {
-        let permit = self.etcd.gate.admit_local(&self.caller).await?;
+        let permit = self.gate.admit_local(&self.caller).await?;
         let reserved = ids.iter().position(|id| self.etcd.is_reserved_lease(*id));
         let refused = self
             .first_refused(permit, &ids[..reserved.unwrap_or(ids.len())])
