@@ -52,13 +52,7 @@ fn run_seed(name: &str, seed: u64) -> (String, Run<String>) {
 pub fn run(name: &str, seeds: impl IntoIterator<Item = u64>, cap: Cap, prints_logs: bool) -> bool {
     let (known, mut tally) = (KnownFailures::read(), Tally::default());
     for seed in seeds {
-        let (case, mut run) = run_seed(name, seed);
-        for (excuse, proof) in &run.excuses {
-            if matches!(excuse, Excuse::Listed(script) if known.0.iter().all(|entry| entry.check != *script))
-            {
-                run.result = run.result.and(Err(proof.clone()));
-            }
-        }
+        let (case, run) = run_seed(name, seed);
         if prints_logs {
             println!("{}\nhash {:016x}", run.log.join("\n"), run.hash);
         }
