@@ -22,9 +22,6 @@ pub enum Excuse {
     RolledBackHalf,
     /// Another event has interrupted the recovery of a group, so its survivors are unknown.
     InterruptedRecovery,
-    /// Not an impossibility, but the known failure of this script, which is too frequent to list by seed. The case goes
-    /// on to its other checks, and fails unless the script is listed.
-    Listed(&'static str),
 }
 
 impl Excuse {
@@ -33,7 +30,7 @@ impl Excuse {
     pub fn cap(self, cases: u64) -> u64 {
         let percent = match self {
             Excuse::Preempted => 20,
-            Excuse::NotYetCompared | Excuse::Listed(_) => 13,
+            Excuse::NotYetCompared => 13,
             Excuse::NotOutvoted | Excuse::LogTruncated | Excuse::DeletedFiles => 10,
             Excuse::UnrefusableClone | Excuse::InterruptedRecovery => 3,
             Excuse::JoinedTwin | Excuse::RolledBackHalf => 1,

@@ -12,12 +12,10 @@ use quorate_replica::{Caller, files};
 use quorate_testkit::linearizability::{Call, Op, is_linearizable};
 use tokio::time::sleep;
 
-use super::clients::{Fork, Read, Rows};
+use super::clients::{Fork, Read, Rows, all_keys};
 use super::cluster::{Cluster, PATIENCE, report};
 use super::faults::WRONG;
 use super::machine::Machine;
-use super::operator::has_corrupt_alarm;
-use super::reproducers::DISPUTED_READ;
 use super::serve::DATA;
 use crate::Excuse;
 use crate::marker::{self, Markers};
@@ -29,6 +27,17 @@ const SEARCH_LIMIT: usize = 100_000;
 
 fn is_wrong(value: &[u8]) -> bool {
     value.starts_with(WRONG.as_bytes())
+}
+
+/// Also looks into a disputed store, which serves no reads.
+pub async fn stores_wrong_value(machine: &Machine<'_>) -> bool {
+    let found = machine.call(PATIENCE, |replica| async move {
+        let read = replica
+            .unchecked()
+            .read_unchecked(true, |kv| kv.range(&all_keys()));
+        Some(read.await.ok()?.ok()?.kvs.iter().any(|row| is_wrong(&row.value)))
+    });
+    found.await == Some(Some(true))
 }
 
 fn numbers(rows: &Rows) -> Markers {
@@ -163,18 +172,11 @@ impl Cluster<'_> {
                 .excuse(Excuse::NotYetCompared, format!("{} was skipped", machine.label));
             return Box::pin(self.check_answers()).await;
         }
-        let mut alarmed = Vec::new();
-        for machine in machines {
-            let has_differed = self.compared.borrow().get(&machine.label) == Some(&true);
-            if has_differed && machine.call(PATIENCE, has_corrupt_alarm).await == Some(true) {
-                alarmed.push(machine.label.clone());
-            }
-        }
-        self.check_wrong_values(&answers, &alarmed)
+        self.check_wrong_values(&answers)
     }
 
     /// A falsified value has valid checksums, so only a comparison with other stores can expose it.
-    fn check_wrong_values(&self, answers: &BTreeMap<String, Rows>, alarmed: &[String]) -> Result<(), String> {
+    fn check_wrong_values(&self, answers: &BTreeMap<String, Rows>) -> Result<(), String> {
         let compared = self.compared.borrow();
         for (label, rows) in answers {
             let Some((number, value)) = rows.iter().find(|(_, value)| is_wrong(value)) else {
@@ -187,7 +189,6 @@ impl Cluster<'_> {
             let is_undecided = compared.values().all(|has_differed| *has_differed);
             let excuse = match compared.get(label) {
                 None => Excuse::NotYetCompared,
-                Some(_) if is_undecided && alarmed.contains(label) => Excuse::Listed(DISPUTED_READ),
                 Some(_) if !is_undecided && 2 * votes.count() > self.voters().len() => Excuse::NotOutvoted,
                 Some(false) if !is_disputed => Excuse::NotOutvoted,
                 Some(_) => return Err(format!("{what} after a comparison")),
@@ -252,8 +253,7 @@ impl Cluster<'_> {
             let repairs = report(machine).await.map(|it| it.repairs).unwrap_or_default();
             let last = repairs.iter().rfind(|it| it.kind == RepairKind::Identity);
             let is_finished = last.is_some_and(|repair| repair.finished.is_some());
-            let rows = self.ledger.read(machine, Read::Local).await.unwrap_or_default();
-            if is_finished && rows.values().any(|value| is_wrong(value)) {
+            if is_finished && stores_wrong_value(machine).await {
                 return Err(format!(
                     "{} has finished its rejoin with a copy of a diverged store",
                     machine.label
@@ -385,17 +385,14 @@ mod tests {
     }
 
     #[test]
-    fn after_a_comparison_a_wrong_value_needs_a_majority_or_the_listed_alarm() {
-        let listed = Some(Excuse::Listed(DISPUTED_READ));
-        for (wrong, differed, has_alarm, expected) in [
-            (1, &[][..], false, Some(Excuse::NotYetCompared)),
-            (1, &[false; 3], false, None),
-            (1, &[true, false, false], true, None),
-            (2, &[false, false, true], false, Some(Excuse::NotOutvoted)),
-            (1, &[true; 3], false, None),
-            (2, &[true; 3], false, None),
-            (1, &[true; 3], true, listed),
-            (2, &[true; 3], true, listed),
+    fn after_a_comparison_a_wrong_value_needs_a_majority() {
+        for (wrong, differed, expected) in [
+            (1, &[][..], Some(Excuse::NotYetCompared)),
+            (1, &[false; 3], None),
+            (1, &[true, false, false], None),
+            (2, &[false, false, true], Some(Excuse::NotOutvoted)),
+            (1, &[true; 3], None),
+            (2, &[true; 3], None),
         ] {
             let run = World::run(0, async |world| {
                 let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
@@ -404,8 +401,7 @@ mod tests {
                 cluster
                     .compared
                     .replace(names().zip(differed.iter().copied()).collect());
-                let alarmed = Vec::from_iter(names().filter(|_| has_alarm));
-                cluster.check_wrong_values(&names().zip(rows).collect(), &alarmed)
+                cluster.check_wrong_values(&names().zip(rows).collect())
             });
             assert_eq!(run.result.is_ok(), expected.is_some(), "{wrong}, {differed:?}");
             assert!(run.excuses.into_keys().eq(expected), "{wrong}, {differed:?}");

@@ -1,5 +1,7 @@
 //! Runs with exact schedules, for states that the pairs of faults reach too rarely for a short campaign.
 
+mod chosen_store;
+
 use std::path::Path;
 use std::time::Duration;
 
@@ -8,9 +10,9 @@ use quorate::rejoin::REPLACED;
 use quorate_replica::recover::recover_with;
 use tokio::time::sleep;
 
-use super::clients::Read;
+use super::checks::stores_wrong_value;
 use super::cluster::{Cluster, HOME, VOTERS, machines};
-use super::faults::{Faults, WRONG, falsify_store};
+use super::faults::{Faults, falsify_store};
 use super::machine::Machine;
 use super::reproducers::{make_leader, on_members};
 use super::serve::{DATA, Flags};
@@ -49,11 +51,7 @@ fn a_member_that_copies_a_diverged_store_keeps_its_own() {
 
         restart_without_identity(copy);
         sleep(SETTLING).await;
-        let rows = cluster.ledger.read(copy, Read::Local).await.unwrap();
-        assert!(
-            rows.values().any(|value| value.starts_with(WRONG.as_bytes())),
-            "it has copied the leader"
-        );
+        assert!(stores_wrong_value(copy).await, "it has copied the leader");
         let former = copy.volume.list(&format!("{DATA}/{REPLACED}"));
         assert!(former.contains(&"store".into()), "the former store is gone");
         Ok(())
