@@ -18,9 +18,9 @@ use quorate_raft::{Raft, SnapMeta};
 use quorate_wal::Wal;
 
 use super::amend;
+use crate::data_dir::files::KEPT;
 use crate::data_dir::is_segment;
 use crate::host::disk::DirDisk;
-use crate::rejoin::KEPT;
 
 /// A longer log is not replayed, since the result is held in memory.
 const MAX_REPLAY_BYTES: u64 = 128 << 20;
