@@ -461,8 +461,9 @@ impl Store {
         let is_urgent = self.space_low() || self.log_is_out_of_room || self.requests.are_awaited();
         Some(Box::new(move || {
             drop(to_free);
-            if let Some(file) = unread {
-                file.close(!is_urgent);
+            if let Some((file, is_source)) = unread {
+                // The node may keep a file that a snapshot has replaced, so its space must not be released.
+                file.close(is_source && !is_urgent);
             }
             shared.finish(Outcome::Freed);
             disk.check()
@@ -521,11 +522,12 @@ impl Store {
         Ok(())
     }
 
-    /// A replaced file without readers.
-    fn take_unread_file(&mut self) -> Option<File> {
+    /// A replaced file without readers, and whether the current file is a copy of it.
+    fn take_unread_file(&mut self) -> Option<(File, bool)> {
         let unread = |replaced: &ReplacedFile| !replaced.views.are_in_use();
         let at = self.replaced_files.iter().position(unread)?;
-        Some(self.replaced_files.remove(at).file)
+        let ReplacedFile { file, is_source, .. } = self.replaced_files.remove(at);
+        Some((file, is_source))
     }
 
     /// The frozen table is on disk. `file` is the new file if a rewrite has ended.
