@@ -1,7 +1,7 @@
 //! The names of a member's files in its data directory.
 
 /// The files that a server may write into the node's directory, besides the segments of the log.
-const NODE_FILES: [&str; 36] = [
+const NODE_FILES: [&str; 38] = [
     "LOCK",
     "identity",
     "identity.new",
@@ -29,11 +29,13 @@ const NODE_FILES: [&str; 36] = [
     "store",
     "store.corrupt",
     "store.damaged",
+    "store.displaced",
     "store.fetched",
     "store.new",
     "store.origin",
     "store.origin.new",
     "store.reserve",
+    "store.spare",
     "store.suspect",
     "wal-prepare",
     "whereabouts",
