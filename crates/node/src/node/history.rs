@@ -76,6 +76,10 @@ impl Node {
     /// A comparison after this entry has confirmed this member's state.
     pub(super) fn confirm_copy(&mut self, at: Index) {
         if let Some(tracker) = self.history.as_mut().filter(|it| at >= it.copied_at()) {
+            if self.repairs.sources.of(self.raft.id()).is_some() {
+                // Either all voters have agreed, or those of two origins.
+                self.repairs.has_second_opinion = self.repairs.sources.has_two_origins(self.raft.config());
+            }
             self.repairs.sources.set(self.raft.id(), None);
             tracker.set_disputed(false);
         }
@@ -92,6 +96,7 @@ impl Node {
     pub(super) fn note_copy(&mut self, from: NodeId, at: LogId) {
         if let Some(tracker) = &mut self.history {
             self.repairs.sources.copy(from, self.raft.id());
+            self.repairs.has_second_opinion = false;
             tracker.copying(at.index);
         }
     }

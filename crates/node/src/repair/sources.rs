@@ -66,6 +66,11 @@ impl Sources {
         by_origin.into_values().collect()
     }
 
+    /// Whether the voters have more than one opinion to give.
+    pub(crate) fn has_two_origins(&self, config: &Membership) -> bool {
+        self.representatives(config, |_| true).len() > 1
+    }
+
     /// Whether the voters that agree are a quorum even if each origin counts once.
     pub(crate) fn is_independent_quorum(&self, config: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
         let representatives = self.representatives(config, agrees);

@@ -10,6 +10,7 @@ pub(crate) mod kind;
 pub(crate) mod lock;
 pub(crate) mod refused;
 pub(crate) mod repairs;
+pub(crate) mod replace;
 pub(crate) mod watch;
 
 /// Whether this is the name of a segment of the log, and not an operator's file with a similar name.

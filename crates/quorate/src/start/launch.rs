@@ -230,7 +230,7 @@ impl Site {
         )
         .map_err(spawned("disk"))?;
         let flushed = shared.clone();
-        let (flusher, flusher_gone) = Flusher::spawn(disk.clone(), lock.clone(), move |done| {
+        let (flusher, flusher_gone) = Flusher::spawn(self.states.clone(), lock.clone(), move |done| {
             flushed.inbox.done(Done::Flushed(done))
         })
         .map_err(spawned("flusher"))?;
