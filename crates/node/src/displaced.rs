@@ -16,6 +16,14 @@ use crate::stored::LogStart;
 pub enum Displaced<'a> {
     /// A state machine's files. The member keeps its ID and its log, and follows the cluster's leader.
     State(DamageKind),
+    /// Such files, after a snapshot or a repair has replaced them with another member's state.
+    #[doc(hidden)]
+    Replaced {
+        /// They, or the state that replaced them, have differed from another member's.
+        is_disputed: bool,
+        /// An independent copy agrees with the new state.
+        is_confirmed: bool,
+    },
     /// The files of a member whose ID was replaced.
     Directory {
         /// What they contain.
@@ -58,6 +66,11 @@ pub fn may_delete(data: Displaced<'_>) -> bool {
         Displaced::State(DamageKind::Corrupt | DamageKind::Missing) => true,
         // It passes its checksums, and the majority may be wrong.
         Displaced::State(_) => false,
+        // Even a corrupt state may have the only right copy of a value in its other blocks.
+        Displaced::Replaced {
+            is_disputed,
+            is_confirmed,
+        } => is_confirmed && !is_disputed,
         Displaced::Proven { proof, cluster, now } => {
             proof.cluster == cluster && !proof.provenance.history.relation_to(now).is_conflict()
         }
@@ -79,6 +92,34 @@ pub fn may_delete(data: Displaced<'_>) -> bool {
             };
             reached!("node.displaced.kept", !is_ancestor);
             is_ancestor && !own.relation_to(cluster).is_conflict()
+        }
+    }
+}
+
+/// What becomes of a state that a snapshot or a repair replaces.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disposal {
+    /// [`may_delete`] allows its deletion.
+    Delete,
+    /// It stays without a warning, and gives way to a later one or to a need for disk space.
+    Spare,
+    /// It stays until an operator deletes it.
+    Keep,
+}
+
+impl Disposal {
+    /// The verdict for [`Displaced::Replaced`].
+    pub fn of(is_disputed: bool, is_confirmed: bool) -> Disposal {
+        if may_delete(Displaced::Replaced {
+            is_disputed,
+            is_confirmed,
+        }) {
+            Disposal::Delete
+        } else if is_disputed {
+            Disposal::Keep
+        } else {
+            Disposal::Spare
         }
     }
 }
@@ -219,6 +260,14 @@ mod tests {
         };
         assert_eq!(end(&[entry(1), base], Ok(())), None);
         assert_eq!(end(&[], Err(OpenError::Missing)), None);
+    }
+
+    #[test]
+    fn a_replaced_state_is_deleted_only_after_a_confirmation_without_a_dispute() {
+        assert_eq!(Disposal::of(false, true), Disposal::Delete);
+        assert_eq!(Disposal::of(false, false), Disposal::Spare);
+        assert_eq!(Disposal::of(true, false), Disposal::Keep);
+        assert_eq!(Disposal::of(true, true), Disposal::Keep);
     }
 
     #[test]

@@ -283,6 +283,8 @@ async fn an_outvoted_state_is_kept_through_restarts_and_later_repairs() {
     commit(cluster.node(2), &[b'w', 2]).await.unwrap();
     cluster.stop_member(2).await;
     let outvoted = fs::read(cluster.file(2, "checkpoint")).unwrap();
+    // If both followers have needed a snapshot, there is a spare, which would be kept too.
+    let _ = fs::remove_file(cluster.file(2, "checkpoint.spare"));
     cluster.start_member(2).await.unwrap();
     // An earlier repair has failed to delete its copy.
     fs::write(cluster.file(2, "checkpoint.damaged"), "").unwrap();
@@ -331,6 +333,72 @@ async fn a_diverged_leader_and_its_copy_do_not_replace_the_right_state() {
         .node(alone)
         .report_damage(Damage::new(DamageKind::Diverged, "accused"));
     cluster.blocked(alone, RepairObstacle::Disagreement).await;
+    cluster.finish().await;
+}
+
+impl Cluster {
+    /// Lets member 3 fall so far behind that it gets a snapshot. Returns its former counter.
+    async fn send_snapshot(&mut self) -> Option<[u8; 8]> {
+        self.stop_member(3).await;
+        let former = self.saved("checkpoint");
+        commit(self.node(1), ADD).await;
+        let last = self.node(1).status().last_log.index;
+        compact_past(&[1, 2].map(|id| self.node(id)), last, ADD).await;
+        self.start_member(3).await.unwrap();
+        within(self.node(3).wait_for(|now| now.applied > last)).await;
+        former
+    }
+
+    /// The counter in a file of member 3.
+    fn saved(&self, name: &str) -> Option<[u8; 8]> {
+        fs::read(self.file(3, name)).ok()?.last_chunk().copied()
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_leaves_a_spare_until_it_is_confirmed_and_keeps_a_disputed_state() {
+    let mut cluster = Cluster::start(3, false).await;
+    cluster.compare_until(3, |audit| audit.confirmed.len() == 3).await;
+    cluster.send_snapshot().await;
+    assert!(cluster.saved("checkpoint.spare").is_some());
+    cluster.compare_until(3, |audit| audit.confirmed.len() == 3).await;
+    until(|| !cluster.file(3, "checkpoint.spare").exists()).await;
+
+    while commit(cluster.node(3), ADD_OWN_ID).await.is_none() {}
+    cluster
+        .compare_until(3, |audit| audit.verdict == Verdict::Undecided)
+        .await;
+    let disputed = cluster.send_snapshot().await;
+    assert_eq!(cluster.saved("checkpoint.outvoted-1"), disputed);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_repair_leaves_a_spare_unless_two_origins_agree() {
+    let mut cluster = Cluster::start(3, false).await;
+    for id in [2, 3] {
+        cluster.stop_member(id).await;
+    }
+    for id in [2, 3] {
+        fs::write(cluster.file(id, "checkpoint"), "garbage!").unwrap();
+        cluster.start_member(id).await.unwrap();
+    }
+    for id in [2, 3] {
+        cluster.status_when(id, |now| now.last.is_some()).await;
+    }
+    until(|| !cluster.file(3, "checkpoint.damaged").exists()).await;
+    // Agreeing with the only source proves nothing, however often.
+    for _ in 0..2 {
+        cluster.compare_until(3, |audit| audit.confirmed.len() == 3).await;
+    }
+    cluster.stop_member(3).await;
+    assert_eq!(cluster.saved("checkpoint.spare"), Some(*b"garbage!"));
+
+    cluster.start_member(3).await.unwrap();
+    cluster.node(3).report_damage(corrupt());
+    cluster.repaired(3, 2).await;
+    cluster.compare_until(3, |audit| audit.confirmed.len() == 3).await;
+    until(|| !cluster.file(3, "checkpoint.spare").exists()).await;
     cluster.finish().await;
 }
 

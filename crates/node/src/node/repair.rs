@@ -6,7 +6,7 @@ use quorate_marks::reached;
 use quorate_raft::{Input, Priority, RoleKind};
 
 use super::Node;
-use crate::displaced::{Displaced, may_delete};
+use crate::displaced::{Displaced, Disposal, may_delete};
 use crate::event::{Failure, MachineOp, Nanos, Reason, SnapshotOp, StageOp, StreamId};
 use crate::history::HISTORY_LEVEL;
 use crate::repair::audit::{self, Round};
@@ -30,6 +30,9 @@ pub(super) struct Repairs {
     audit: Option<Round>,
     audits: u64,
     pub sources: Sources,
+    /// An independent copy took part in confirming the last state that this member has copied. A later comparison cannot
+    /// make up for that: once all voters have agreed, their copies of one state count as independent.
+    pub has_second_opinion: bool,
     pub ops: Vec<RepairOp>,
     /// The log is being compacted although the state machine is stopped, and when that may happen next.
     pub is_trimming: bool,
@@ -77,17 +80,19 @@ impl Node {
 
     /// Whether the damaged state must be [kept](quorate_base::StateMachine::keep_damaged) once it is replaced.
     pub fn keeps_damaged_state(&self) -> bool {
+        self.repair().is_some() && self.disposal() == Disposal::Keep
+    }
+
+    /// What becomes of a state that is replaced now, or was replaced earlier. A confirmation or a dispute changes this,
+    /// and is followed by [`RepairOp::SaveHistory`].
+    #[doc(hidden)]
+    pub fn disposal(&self) -> Disposal {
         // A disputed state may be the only right one, even if it has become corrupt since.
         let is_disputed = self.history.as_ref().is_some_and(|tracker| tracker.is_disputed());
-        let kind = |repair: &RepairProgress| {
-            if is_disputed {
-                DamageKind::Diverged
-            } else {
-                repair.damage.kind()
-            }
-        };
-        self.repair()
-            .is_some_and(|repair| !may_delete(Displaced::State(kind(repair))))
+        let is_outvoted = self
+            .repair()
+            .is_some_and(|repair| !may_delete(Displaced::State(repair.damage.kind())));
+        Disposal::of(is_disputed || is_outvoted, self.repairs.has_second_opinion)
     }
 
     /// Begins to compare the states of all members. [`RepairOp::Audited`] has the result.

@@ -7,12 +7,14 @@ use std::time::Duration;
 
 use quorate_base::disk::is_full;
 use quorate_base::{Damage, Disk, Job, LogId, StateMachine};
+use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 use quorate_node::repair::{Ledger, RepairEvent};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::data_dir::lock::DirLock;
+use crate::data_dir::replace::StateDisk;
 use crate::error::Fatal;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
@@ -23,18 +25,18 @@ pub(crate) enum FlushOp<S> {
     /// Runs a job of the state machine.
     Job(Job),
     /// Replaces the machine's state by the staged snapshot, and removes the staging file.
-    Restore { machine: Box<S>, at: LogId },
-    /// The same for a damaged machine, whose new state must have the `expected` digest.
-    Rebuild {
+    Replace {
         machine: Box<S>,
         at: LogId,
-        level: u32,
-        expected: u64,
-        /// The replaced state must never be deleted.
-        keeps_damaged: bool,
+        /// What becomes of the old state.
+        disposal: Disposal,
+        /// If the machine is damaged: the feature level, and the digest that its new state must have.
+        repair: Option<(u32, u64)>,
     },
-    /// Saves the history of the log.
-    History(HistoryFile),
+    /// See [`StateDisk::retire_damaged`].
+    Retire { disposal: Disposal, was_missing: bool },
+    /// Disposes of the spare, and saves the history of the log.
+    History(HistoryFile, Disposal),
     /// Saves the record of repairs.
     Ledger(Ledger),
 }
@@ -59,6 +61,7 @@ pub(crate) enum Flushed<S> {
         at: LogId,
         outcome: RepairEvent,
     },
+    Retired(io::Result<()>),
     Ledger(io::Result<()>),
     History(io::Result<()>),
     Failed(Fatal),
@@ -68,6 +71,8 @@ pub(crate) enum Flushed<S> {
 pub(crate) struct Flusher<S> {
     lane: Lane,
     disk: Arc<dyn Disk>,
+    /// `None` for one of many groups. It records no history, so nothing could confirm its state.
+    states: Option<StateDisk>,
     report: Arc<dyn Fn(Flushed<S>) + Send + Sync>,
     /// A restore waits for disk space while this exists.
     waiting: Option<Arc<()>>,
@@ -78,12 +83,13 @@ pub(crate) struct Flusher<S> {
 impl<S: StateMachine> Flusher<S> {
     /// Starts a thread for this flusher alone. It holds `lock` until it ends. The receiver then resolves.
     pub(crate) fn spawn(
-        disk: Arc<dyn Disk>,
+        disk: StateDisk,
         lock: Option<Arc<DirLock>>,
         report: impl Fn(Flushed<S>) + Send + Sync + 'static,
     ) -> std::io::Result<(Flusher<S>, oneshot::Receiver<()>)> {
         let (pool, gone) = Pool::spawn(1, lock)?;
-        let mut flusher = Flusher::on(pool.lane(), disk, report);
+        let mut flusher = Flusher::on(pool.lane(), Arc::new(disk.clone()), report);
+        flusher.states = Some(disk);
         flusher.own_pool = Some(pool);
         // On shared threads it would hold up other groups.
         flusher.waiting = Some(Arc::default());
@@ -100,22 +106,37 @@ impl<S: StateMachine> Flusher<S> {
             lane,
             disk,
             report: Arc::new(report),
+            states: None,
             waiting: None,
             own_pool: None,
         }
     }
 
     pub(crate) fn put(&self, op: FlushOp<S>) {
-        let (disk, report) = (self.disk.clone(), self.report.clone());
+        let (disk, states, report) = (self.disk.clone(), self.states.clone(), self.report.clone());
+        if let (
+            Some(states),
+            FlushOp::History(_, disposal)
+            | FlushOp::Replace { disposal, .. }
+            | FlushOp::Retire { disposal, .. },
+        ) = (&states, &op)
+        {
+            states.note(*disposal);
+        }
         let waiting = self.waiting.as_ref().map_or_else(Weak::new, Arc::downgrade);
         self.lane.put_pausing(Box::pin(async move {
-            let flushed = catch_task_panic(async { Ok(carry_out(op, &*disk, &waiting).await) });
+            let flushed = catch_task_panic(async { Ok(carry_out(op, &*disk, states, &waiting).await) });
             report(flushed.await.unwrap_or_else(Flushed::Failed));
         }));
     }
 }
 
-async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &Weak<()>) -> Flushed<S> {
+async fn carry_out<S: StateMachine>(
+    op: FlushOp<S>,
+    disk: &dyn Disk,
+    states: Option<StateDisk>,
+    waiting: &Weak<()>,
+) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
@@ -125,20 +146,35 @@ async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &dyn Disk, waiting: &W
                 took: began.elapsed(),
             }
         }
-        FlushOp::Restore { mut machine, at } => {
+        FlushOp::Replace {
+            mut machine,
+            at,
+            disposal,
+            repair,
+        } => {
+            if let Some((level, expected)) = repair {
+                // The machine holds on to its damaged state until the repair has ended.
+                return rebuild(machine, (at, level), (expected, disposal == Disposal::Keep), disk);
+            }
+            let replacement = states.as_ref().map(|it| it.replace(&mut *machine, disposal));
+            let _replacement = match replacement.transpose() {
+                Ok(replacement) => replacement,
+                Err(error) => return not_restored(machine, at, &error),
+            };
             match staging::restore(disk, waiting, |staged| machine.restore(at, staged)).await {
                 Ok(()) => restored(machine, at),
                 Err(error) => not_restored(machine, at, &error),
             }
         }
-        FlushOp::Rebuild {
-            machine,
-            at,
-            level,
-            expected,
-            keeps_damaged,
-        } => rebuild(machine, (at, level), (expected, keeps_damaged), disk),
-        FlushOp::History(file) => Flushed::History(file.save(disk)),
+        FlushOp::Retire {
+            disposal,
+            was_missing,
+        } => Flushed::Retired(states.map_or(Ok(()), |it| it.retire_damaged(disposal, was_missing))),
+        FlushOp::History(file, disposal) => {
+            // This comes first, since a confirmation is not repeated once it is saved.
+            let settled = states.map_or(Ok(()), |it| it.settle(disposal));
+            Flushed::History(file.save(disk).and(settled))
+        }
         FlushOp::Ledger(ledger) => Flushed::Ledger(ledger.save(disk)),
     }
 }
@@ -171,7 +207,7 @@ fn rebuild<S: StateMachine>(
     let digest = rebuilt.and_then(|()| {
         machine.level(level);
         let digest = machine.digest()?()?;
-        // This precedes the end of the repair, after which a start deletes whatever copy it finds.
+        // This precedes the end of the repair, after which nothing records that the state was outvoted.
         if keeps_damaged && digest == expected {
             machine.keep_damaged()?;
         }
@@ -234,13 +270,18 @@ mod tests {
 
         let (report, reports) = mpsc::channel();
         let seen = disk.clone();
-        let (flusher, _gone) = Flusher::spawn(disk, None, move |done| {
+        let (flusher, _gone) = Flusher::spawn(StateDisk::new(disk), None, move |done| {
             let restored = matches!(done, Flushed::Restored { .. });
             report.send((restored, seen.list().unwrap())).unwrap();
         })
         .unwrap();
         let (machine, at) = (Box::new(Idle), LogId::new(1, 7));
-        flusher.put(FlushOp::Restore { machine, at });
+        flusher.put(FlushOp::Replace {
+            machine,
+            at,
+            disposal: Disposal::Spare,
+            repair: None,
+        });
         assert_eq!(reports.recv(), Ok((true, Vec::new())));
     }
 }

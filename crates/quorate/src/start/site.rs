@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::data_dir::kind::Kind;
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::repairs::MachineDisk;
+use crate::data_dir::replace::StateDisk;
 use crate::data_dir::watch::WatchedDisk;
 use crate::error::StartError;
 use crate::group::handle::Shared;
@@ -38,6 +39,8 @@ pub(crate) struct Site {
     pub disk: Arc<dyn Disk>,
     pub lock: Option<Arc<DirLock>>,
     pub executor: Spawner,
+    /// `disk` with its own type.
+    pub(super) states: StateDisk,
     /// The same disk, unless it is the application's own.
     pub(super) watched: Option<Arc<WatchedDisk>>,
     pub(super) transport: Arc<dyn Transport>,
@@ -90,10 +93,12 @@ impl Site {
                 connections(bind(&config, resources.listeners)?, dead_after(&config))?
             }
         };
+        let states = StateDisk::new(disk);
         Ok(Site {
             config,
             tuning,
-            disk,
+            disk: Arc::new(states.clone()),
+            states,
             lock,
             executor,
             watched,
@@ -113,7 +118,9 @@ impl Site {
         // The work continues if this future is dropped, and must keep the directory locked.
         let (mut config, listens, shrink) = (self.config.clone(), self.listens, self.tuning.shrink);
         let (disk, lock) = (self.disk.clone(), self.lock.clone());
+        let states = self.states.clone();
         let stored = blocking(move || {
+            states.recover();
             (
                 open_stored(&mut config, &disk, kind, listens, shrink),
                 config,

@@ -18,8 +18,8 @@ impl<S: StateMachine> Driver<S> {
             unreachable!("only group 0 has a history");
         };
         let (cluster, incarnation) = root.network.directory();
-        self.machine
-            .save_history(HistoryFile::new(cluster, incarnation, provenance));
+        let file = HistoryFile::new(cluster, incarnation, provenance);
+        self.machine.save_history(file, self.node.disposal());
     }
 
     /// An outdated file only makes comparisons less certain, so a failure does not stop the node.

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::{Index, LogId, LogRetention, StateMachine};
+use quorate_node::displaced::Disposal;
 use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, Token};
 use quorate_node::history::HistoryFile;
 use quorate_node::repair::Ledger;
@@ -322,7 +323,7 @@ impl<S: StateMachine> MachineHost<S> {
     }
 
     /// Hands the machine to the flusher if its next operation is a restore.
-    pub(crate) fn begin_restore(&mut self) {
+    pub(crate) fn begin_restore(&mut self, disposal: impl FnOnce() -> Disposal) {
         let Place::Here(slice) = &mut self.place else {
             return;
         };
@@ -338,7 +339,12 @@ impl<S: StateMachine> MachineHost<S> {
         if let Place::Here(slice) = std::mem::replace(&mut self.place, Place::Restoring) {
             let machine = slice.machine;
             self.state.waits_for_room = false;
-            self.flusher.put(FlushOp::Restore { machine, at });
+            self.flusher.put(FlushOp::Replace {
+                machine,
+                at,
+                disposal: disposal(),
+                repair: None,
+            });
         }
     }
 
@@ -403,21 +409,20 @@ impl<S: StateMachine> MachineHost<S> {
         self.flusher.put(FlushOp::Ledger(ledger));
     }
 
-    pub(crate) fn save_history(&self, file: HistoryFile) {
-        self.flusher.put(FlushOp::History(file));
+    pub(crate) fn save_history(&self, file: HistoryFile, disposal: Disposal) {
+        self.flusher.put(FlushOp::History(file, disposal));
     }
 
     /// Hands the stopped machine to the flusher.
-    pub(crate) fn rebuild(&mut self, at: LogId, level: u32, expected: u64, keeps_damaged: bool) {
+    pub(crate) fn rebuild(&mut self, at: LogId, level: u32, expected: u64, disposal: Disposal) {
         let Place::Stopped(machine) = std::mem::replace(&mut self.place, Place::Restoring) else {
             panic!("only a stopped machine is rebuilt");
         };
-        self.flusher.put(FlushOp::Rebuild {
+        self.flusher.put(FlushOp::Replace {
             machine,
             at,
-            level,
-            expected,
-            keeps_damaged,
+            disposal,
+            repair: Some((level, expected)),
         });
     }
 
@@ -427,6 +432,13 @@ impl<S: StateMachine> MachineHost<S> {
             Some(at) => self.resume(machine, at),
             None => self.place = Place::Stopped(machine),
         }
+    }
+
+    pub(crate) fn retire_damaged_copy(&self, disposal: Disposal, was_missing: bool) {
+        self.flusher.put(FlushOp::Retire {
+            disposal,
+            was_missing,
+        });
     }
 
     pub(crate) fn delete_damaged_copy(&mut self) {

@@ -297,7 +297,7 @@ impl<S: StateMachine> Driver<S> {
         self.send_held(now);
         self.end_hosted_turn(now);
         self.continue_stopping(now);
-        self.machine.begin_restore();
+        self.machine.begin_restore(|| self.node.disposal());
         self.leave_room();
         self.publish_retention();
         self.update_links();
@@ -403,6 +403,7 @@ impl<S: StateMachine> Driver<S> {
                 self.node.step_repair(now, RepairEvent::Digest(stream, digest));
             }
             Done::Flushed(Flushed::History(result)) => self.history_saved(now, result),
+            Done::Flushed(Flushed::Retired(result)) => self.copy_retired(result),
             Done::Flushed(Flushed::Ledger(result)) => self.ledger_saved(now, result)?,
             Done::Flushed(Flushed::Rebuilt { machine, at, outcome }) => {
                 self.rebuilt(now, machine, at, outcome)

@@ -1,0 +1,283 @@
+//! Disposes of a state that a snapshot or a repair replaces, as the node's [`Disposal`] says.
+//!
+//! The server's store and the library's checkpoint are each one file, which is replaced by a rename. [`StateDisk`] is
+//! the disk that the whole node uses. It moves the old file out of the way of that rename, so the machines need no
+//! rules of their own, and readers keep their open file. It also sees every write, so the spare gives way before
+//! anything finds the disk full.
+//!
+//! | File | Meaning |
+//! | --- | --- |
+//! | `NAME.displaced` | The old state between two renames. After a crash it is put back, or becomes the spare. |
+//! | `NAME.spare` | No independent copy has confirmed the state that replaced it. It is empty if there was no state. |
+//! | `NAME.outvoted-N` | Only an operator deletes it. |
+//!
+//! Earlier releases ignore the first two. If they find no state, they restore the snapshot that is still staged.
+
+mod disk;
+
+use std::io;
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quorate_base::disk::{is_full, keep_outvoted};
+use quorate_base::{Damage, Disk, LogId, StateMachine};
+use quorate_env::fs;
+use quorate_node::displaced::Disposal;
+use quorate_node::history::HistoryFile;
+
+/// The names of one kind of state.
+struct Names {
+    current: &'static str,
+    old: &'static str,
+    spare: &'static str,
+    /// Where [`StateMachine::rebuild`] leaves the damaged state.
+    damaged: &'static str,
+}
+
+const STATES: [Names; 2] = [
+    Names {
+        current: "store",
+        old: "store.displaced",
+        spare: "store.spare",
+        damaged: "store.corrupt",
+    },
+    Names {
+        current: "checkpoint",
+        old: "checkpoint.displaced",
+        spare: "checkpoint.spare",
+        damaged: "checkpoint.damaged",
+    },
+];
+
+/// A machine may hand out other work before its flush, and on a full disk it never finishes.
+const MAX_FLUSH_JOBS: usize = 8;
+
+/// See the module. Only the start and then the flusher call its own methods, except [`note`](StateDisk::note).
+#[derive(Clone, Debug)]
+pub(crate) struct StateDisk {
+    disk: Arc<dyn Disk>,
+    /// What the next rename onto the state's file displaces. At other times, such a rename only updates the state.
+    outgoing: Arc<Mutex<Option<Outgoing>>>,
+    is_disputed: Arc<AtomicBool>,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Outgoing {
+    /// A state without entries, which must not take the place of a spare.
+    Blank,
+    State(Disposal),
+}
+
+/// While this exists, the machine may replace its state.
+pub(crate) struct Replacement<'a>(&'a StateDisk);
+
+impl Drop for Replacement<'_> {
+    fn drop(&mut self) {
+        *self.0.outgoing() = None;
+    }
+}
+
+impl StateDisk {
+    pub(crate) fn new(disk: Arc<dyn Disk>) -> StateDisk {
+        StateDisk {
+            disk,
+            outgoing: Arc::default(),
+            is_disputed: Arc::default(),
+        }
+    }
+
+    /// Completes or undoes what a crash has interrupted. Call this before anything is written.
+    pub(crate) fn recover(&self) {
+        // An unreadable history may have recorded a dispute.
+        let history = HistoryFile::load(&*self.disk);
+        let is_undisputed = history.is_ok_and(|file| file.is_none_or(|it| !it.provenance.is_disputed));
+        let disposal = Disposal::of(!is_undisputed, false);
+        self.note(disposal);
+        if let Err(error) = self.settle(disposal) {
+            tracing::warn!(%error, "cannot rename the state that a snapshot has replaced");
+        }
+    }
+
+    /// Protects the spare from the moment of a dispute, since the flusher may be busy for a long time.
+    pub(crate) fn note(&self, disposal: Disposal) {
+        self.is_disputed.store(disposal == Disposal::Keep, SeqCst);
+    }
+
+    /// Prepares for [`StateMachine::restore`].
+    pub(crate) fn replace(
+        &self,
+        machine: &mut impl StateMachine,
+        disposal: Disposal,
+    ) -> io::Result<Replacement<'_>> {
+        let files = self.disk.list()?;
+        if STATES.iter().any(|names| has(&files, names.current)) {
+            flush(machine)?;
+        }
+        let outgoing = if machine.applied() == LogId::ZERO {
+            Outgoing::Blank
+        } else {
+            Outgoing::State(disposal)
+        };
+        let earlier = self.outgoing().replace(outgoing);
+        assert!(earlier.is_none(), "one replacement runs at a time");
+        Ok(Replacement(self))
+    }
+
+    /// Renames the complete file `new` to the state's file. After an error this may be repeated.
+    fn swap(&self, new: &str, names: &Names, outgoing: Outgoing) -> io::Result<()> {
+        let disk = &*self.disk;
+        match outgoing {
+            Outgoing::State(disposal) if self.keeps(disposal) => self.keep(names.current, names)?,
+            Outgoing::State(_) if has(&disk.list()?, names.current) => {
+                self.rename_durably(names.current, names.old)?;
+            }
+            _ => match disk.open(names.spare, true) {
+                Err(error) if !is_full(&error) => return Err(error),
+                _ => {}
+            },
+        }
+        self.rename_durably(new, names.current)?;
+        *self.outgoing() = None;
+        // Nothing can have confirmed the new state yet.
+        self.settle(Disposal::Spare)
+    }
+
+    /// Deletes the spare, keeps it for the operator, or leaves it.
+    pub(crate) fn settle(&self, disposal: Disposal) -> io::Result<()> {
+        let files = self.disk.list()?;
+        for names in &STATES {
+            if has(&files, names.spare) {
+                if self.keeps(disposal) {
+                    self.keep(names.spare, names)?;
+                } else if disposal == Disposal::Delete && self.remove_spare(names)? {
+                    tracing::info!(file = names.spare, "deleted the spare: the state is confirmed");
+                }
+            }
+            if has(&files, names.old) {
+                if has(&files, names.current) {
+                    self.retire(names.old, names, disposal)?;
+                } else {
+                    self.rename_durably(names.old, names.current)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Takes over the damaged state after its repair has ended. A state that `was_missing` is blank or outdated, and so
+    /// does not take the place of a spare.
+    pub(crate) fn retire_damaged(&self, disposal: Disposal, was_missing: bool) -> io::Result<()> {
+        for names in &STATES {
+            let yields = disposal == Disposal::Spare && was_missing && self.has_data(names.spare)?;
+            if !yields && self.has_data(names.damaged)? {
+                self.retire(names.damaged, names, disposal)?;
+            }
+        }
+        self.settle(disposal)
+    }
+
+    fn retire(&self, file: &str, names: &Names, disposal: Disposal) -> io::Result<()> {
+        if self.keeps(disposal) {
+            self.keep(file, names)
+        } else {
+            self.rename_durably(file, names.spare)
+        }
+    }
+
+    fn keeps(&self, disposal: Disposal) -> bool {
+        disposal == Disposal::Keep || self.is_disputed.load(SeqCst)
+    }
+
+    fn keep(&self, file: &str, names: &Names) -> io::Result<()> {
+        if self.has_data(file)? {
+            self.with_space(|| keep_outvoted(&*self.disk, file, names.current))?;
+            tracing::warn!(
+                "keeping the replaced state as `{}.outvoted-N`: it may have writes that the cluster lacks",
+                names.current
+            );
+        }
+        Ok(())
+    }
+
+    /// Repeats an operation that has found the disk full, after deleting an undisputed spare.
+    fn with_space<T>(&self, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        match operation() {
+            Err(error) if is_full(&error) && self.give_way()? => operation(),
+            done => done,
+        }
+    }
+
+    /// Returns whether there was a spare to delete.
+    #[cold]
+    fn give_way(&self) -> io::Result<bool> {
+        let files = self.disk.list()?;
+        let found = STATES.iter().find(|names| has(&files, names.spare));
+        let Some(names) = found.filter(|_| !self.is_disputed.load(SeqCst)) else {
+            return Ok(false);
+        };
+        if self.remove_spare(names)? {
+            tracing::info!(file = names.spare, "deleted the spare: its disk space is needed");
+        }
+        Ok(true)
+    }
+
+    /// Returns false if another thread was first.
+    fn remove_spare(&self, names: &Names) -> io::Result<bool> {
+        match self.disk.remove(names.spare) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            removed => removed.and_then(|()| self.disk.sync_dir()).map(|()| true),
+        }
+    }
+
+    fn has_data(&self, name: &str) -> io::Result<bool> {
+        match self.disk.open(name, false) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            file => Ok(!file?.is_empty()?),
+        }
+    }
+
+    fn rename_durably(&self, from: &str, to: &str) -> io::Result<()> {
+        self.with_space(|| self.disk.rename(from, to))?;
+        self.disk.sync_dir()
+    }
+
+    fn outgoing(&self) -> MutexGuard<'_, Option<Outgoing>> {
+        self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn has(files: &[String], name: &str) -> bool {
+    files.iter().any(|file| file == name)
+}
+
+/// Writes what the machine has only in memory, since the snapshot has replaced those entries in the log.
+fn flush(machine: &mut impl StateMachine) -> io::Result<()> {
+    for _ in 0..MAX_FLUSH_JOBS {
+        if machine.durable() >= machine.applied().index || machine.waits_for_room() {
+            break;
+        }
+        match machine.job(true).map_or(Ok(()), |job| job()) {
+            // Neither keeps the snapshot from replacing this state.
+            Err(error) if is_full(&error) || Damage::of(&error).is_some() => break,
+            done => done?,
+        }
+    }
+    Ok(())
+}
+
+/// Call this before the data of a former ID in `former` is deleted. If the state in `dir` still needs a spare, the
+/// former state becomes that.
+pub(crate) fn adopt_spare(former: &Path, dir: &Path) -> io::Result<()> {
+    for names in &STATES {
+        let (state, spare) = (former.join(names.current), dir.join(names.spare));
+        if fs::exists(&state) && fs::exists(&spare) {
+            fs::rename(&state, &spare)?;
+            fs::sync_dir(dir)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,184 @@
+//! Replaces a real checkpoint, with a fault at every call of the disk.
+
+use bytes::Bytes;
+use quorate_base::disk::OUTVOTED;
+use quorate_node::displaced::Disposal::{Delete, Keep, Spare};
+use quorate_testkit::disk::{Fault, MemDisk};
+
+use super::*;
+use crate::testing::TempDir;
+use crate::{Checkpointed, State};
+
+/// The last command.
+struct Last(Vec<u8>);
+
+impl State for Last {
+    type Output = ();
+
+    fn apply(&mut self, _: LogId, command: &Bytes) {
+        self.0 = command.to_vec();
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn load(&mut self, saved: &[u8]) -> io::Result<()> {
+        self.0 = saved.to_vec();
+        Ok(())
+    }
+}
+
+struct Member {
+    medium: MemDisk,
+    disk: StateDisk,
+    machine: Checkpointed<Last>,
+}
+
+impl Member {
+    fn start(medium: MemDisk) -> Member {
+        let disk = StateDisk::new(medium.shared());
+        disk.recover();
+        let machine = Checkpointed::open(Arc::new(disk.clone()), Last(Vec::new())).unwrap();
+        Member {
+            medium,
+            disk,
+            machine,
+        }
+    }
+
+    /// Its spare is `first`, and its state `second`.
+    fn with_spare() -> Member {
+        let mut member = Member::start(MemDisk::default());
+        member.machine.apply(LogId::new(1, 1), &"first".into());
+        member.restore("second", Spare).unwrap();
+        member
+    }
+
+    fn restore(&mut self, value: &str, disposal: Disposal) -> io::Result<()> {
+        let _replacement = self.disk.replace(&mut self.machine, disposal)?;
+        self.machine.restore(LogId::new(1, 5), &mut value.as_bytes())
+    }
+
+    fn files_with(&self, value: &str) -> Vec<String> {
+        let mut files = self.medium.files();
+        files.retain(|_, bytes| bytes.ends_with(value.as_bytes()));
+        files.into_keys().collect()
+    }
+}
+
+#[test]
+fn a_spare_has_unflushed_commands_and_stays_until_a_verdict() {
+    for (disposal, files) in [
+        (Spare, &["checkpoint.spare"][..]),
+        (Keep, &["checkpoint.outvoted-1"]),
+        (Delete, &[]),
+    ] {
+        let mut member = Member::with_spare();
+        // An ordinary checkpoint displaces nothing.
+        member.machine.apply(LogId::new(1, 6), &"third".into());
+        flush(&mut member.machine).unwrap();
+        member.disk.settle(disposal).unwrap();
+        assert_eq!(member.files_with("first"), files);
+    }
+}
+
+#[test]
+fn no_crash_loses_the_replaced_state_even_if_an_earlier_release_starts_next() {
+    for (disposal, name) in [(Spare, "checkpoint.spare"), (Keep, "checkpoint.outvoted-1")] {
+        for nth in 0.. {
+            let mut crashed = Member::with_spare();
+            crashed.medium.fail_at(nth, Fault::Crash);
+            let is_done = crashed.restore("third", disposal).is_ok();
+            for seed in 0..16 {
+                let medium = crashed.medium.after_random_crash(seed);
+                if seed % 2 == 1 {
+                    Checkpointed::open(medium.shared(), Last(Vec::new())).unwrap();
+                }
+                let mut member = Member::start(medium);
+                if member.machine.0 != b"third" {
+                    member.restore("third", disposal).unwrap();
+                }
+                assert_eq!(member.files_with("second"), [name], "call {nth}, seed {seed}");
+            }
+            if is_done {
+                assert!(nth > 6, "only {nth} calls");
+                break;
+            }
+        }
+    }
+}
+
+#[test]
+fn a_restore_that_finds_the_disk_full_is_repeated_without_losing_a_disputed_state() {
+    for nth in 0..16 {
+        let mut member = Member::with_spare();
+        member.disk.note(Keep);
+        member
+            .medium
+            .fail_at(nth, Fault::Nothing(io::ErrorKind::StorageFull));
+        let replacement = member.disk.replace(&mut member.machine, Keep).unwrap();
+        let mut attempt = || member.machine.restore(LogId::new(1, 9), &mut &b"third"[..]);
+        attempt().or_else(|_| attempt()).unwrap();
+        drop(replacement);
+        assert!(member.files_with("second")[0].contains(OUTVOTED), "call {nth}");
+        assert_eq!(member.files_with("first").len(), 1, "call {nth}");
+    }
+}
+
+#[test]
+fn only_an_undisputed_spare_gives_way_to_a_write() {
+    for disposal in [Spare, Keep] {
+        let medium = MemDisk::of(&[("store.spare".to_owned(), vec![1; 64 << 10])].into());
+        medium.set_capacity(Some(96 << 10));
+        let disk = StateDisk::new(medium.shared());
+        disk.note(disposal);
+        let written = disk.open("log", true).unwrap().write_at(0, &vec![2; 64 << 10]);
+        assert_eq!(written.is_ok(), disposal == Spare);
+        assert_eq!(medium.files().contains_key("store.spare"), disposal == Keep);
+    }
+}
+
+#[test]
+fn a_start_keeps_the_spare_if_a_dispute_may_have_been_recorded() {
+    let member = Member::with_spare();
+    member.disk.open(quorate_node::history::FILE, true).unwrap();
+    assert_eq!(
+        Member::start(member.medium).files_with("first"),
+        ["checkpoint.outvoted-1"]
+    );
+}
+
+#[test]
+fn a_damaged_state_replaces_the_spare_unless_it_was_missing() {
+    for (was_missing, spare) in [(false, "second"), (true, "first")] {
+        let mut member = Member::with_spare();
+        member
+            .machine
+            .rebuild(LogId::new(1, 9), &mut &b"third"[..])
+            .unwrap();
+        member.disk.retire_damaged(Spare, was_missing).unwrap();
+        member.machine.repaired().unwrap();
+        assert_eq!(member.files_with(spare), ["checkpoint.spare"]);
+    }
+}
+
+#[test]
+fn a_blank_state_leaves_an_empty_spare_that_is_never_kept() {
+    let mut member = Member::start(MemDisk::default());
+    member.restore("first", Keep).unwrap();
+    member.disk.settle(Keep).unwrap();
+    assert_eq!(member.disk.list().unwrap(), ["checkpoint", "checkpoint.spare"]);
+}
+
+#[test]
+fn the_state_of_a_former_id_becomes_the_spare_only_while_one_is_needed() {
+    let (former, dir) = (TempDir::new(), TempDir::new());
+    let spare = dir.path().join("store.spare");
+    std::fs::write(former.path().join("store"), "former").unwrap();
+    adopt_spare(former.path(), dir.path()).unwrap();
+    assert!(!spare.exists());
+    std::fs::write(&spare, "").unwrap();
+    adopt_spare(former.path(), dir.path()).unwrap();
+    assert_eq!(std::fs::read(spare).unwrap(), b"former");
+}
