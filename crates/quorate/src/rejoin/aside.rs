@@ -16,6 +16,7 @@ use quorate_node::rejoin::{Data, View};
 use super::directory::{Found, list};
 use crate::data_dir::history;
 use crate::data_dir::identity::Identity;
+use crate::data_dir::replace::adopt_spare;
 use crate::host::disk::DirDisk;
 
 /// The subdirectory of the data directory that has the data of the member's former ID.
@@ -83,7 +84,9 @@ pub(super) fn set_aside(
     if fs::exists(&aside) && !resumes {
         let has_log =
             |dir: &Path| Ok::<_, io::Error>(quorate_wal::is_written(&DirDisk::open(dir)?).unwrap_or(true));
-        if !is_disposable(&aside, view.cluster, &view.history)? {
+        // The proof covers only the log. If the state that replaced this data is in doubt, this may be the right one.
+        let is_disputed = found.is_mismatched && holds_data(&list(&aside)?);
+        if is_disputed || !is_disposable(&aside, view.cluster, &view.history)? {
             let mut unused = (1..).map(|number| dir.join(format!("{KEPT}{number}")));
             fs::rename(
                 &aside,
@@ -95,6 +98,7 @@ pub(super) fn set_aside(
             // The current log has no entries, so the earlier data stays until the member has caught up.
             names.drain(..).try_for_each(|name| root.remove(&name))?;
         } else {
+            adopt_spare(&aside, dir)?;
             remove_data(&aside)?;
             fs::remove_dir_all(&aside)?;
         }
@@ -225,6 +229,7 @@ pub fn discard(dir: &Path) -> io::Result<bool> {
         copy.remove(CAUSE)?;
         return copy.sync_dir().map(|()| false);
     }
+    adopt_spare(&aside, dir)?;
     remove_data(&aside)?;
     fs::remove_dir_all(&aside)?;
     fs::sync_dir(dir).map(|()| true)
