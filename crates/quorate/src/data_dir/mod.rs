@@ -11,6 +11,7 @@ pub(crate) mod kind;
 pub(crate) mod lock;
 pub(crate) mod refused;
 pub(crate) mod repairs;
+pub(crate) mod replace;
 pub(crate) mod watch;
 
 pub(crate) use files::is_segment;
