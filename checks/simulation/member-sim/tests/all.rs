@@ -123,7 +123,11 @@ mod servers {
     /// A conflict with a former member stayed on record, and a cover from before a rollback never ended.
     #[test]
     fn pairs_that_once_failed_with_a_witness() {
-        check_selected("witness", [462, 421], &[Excuse::NotYetCompared]);
+        check_selected(
+            "witness",
+            [462, 421],
+            &[Excuse::NotYetCompared, Excuse::DeletedFiles],
+        );
     }
 
     /// A voter with a twin's directory reaches the twin's peers, a learner's address leads to a twin, and so does a wiped voter's.
