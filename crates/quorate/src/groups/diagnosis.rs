@@ -50,9 +50,10 @@ pub enum GroupRemedy {
     Start(Vec<NodeId>),
     /// Free space on the disks of these hosts.
     FreeSpace(Vec<NodeId>),
-    /// Fix what has stopped or blocked the replicas on these hosts, and restart them. Their data may be intact.
+    /// Fix what has stopped or blocked the replicas on these hosts, and restart them. Their data may be intact. A host
+    /// with version 0.3.0 or earlier must be upgraded, since it does not say how its replica is damaged.
     Restart(Vec<NodeId>),
-    /// Call [`Groups::set_replicas`] with these hosts.
+    /// Call [`Groups::set_replicas`] with these hosts. That deletes the other replicas, including any that have diverged.
     SetReplicas(ReplicaSet),
     /// Call [`Groups::recover`] with these hosts.
     Recover(ReplicaSet),
@@ -89,8 +90,8 @@ impl<S: StateMachine> Groups<S> {
     /// Says what is wrong with a group and what to do next, or `None` if all its replicas serve and it is not moving.
     /// This changes nothing. It takes several election timeouts unless the group is healthy.
     ///
-    /// `lost` has the hosts that you have given up **permanently**. No remedy relies on them, and none discards the replica
-    /// of any other host that is down.
+    /// `lost` has the hosts that you have stopped and given up **permanently**. No remedy discards the data of any other
+    /// host that is down.
     ///
     /// # Errors
     /// If the catalog cannot be reached or does not have the group, or an upgrade from 0.1.2 is not finalized.
@@ -195,9 +196,9 @@ impl Situation<'_> {
             }
             return self.hosts_without(is_broken).map(GroupRemedy::SetReplicas);
         }
-        if let Some(hosts) =
-            hosts_with(|it| it.damage.is_none() && (it.state.is_down() || it.state == Blocked))
-        {
+        if let Some(hosts) = hosts_with(|it| {
+            it.damage.is_none() && (it.state.is_down() || matches!(it.state, Blocked | Repairing))
+        }) {
             return Some(GroupRemedy::Restart(hosts));
         }
         if cause == GroupCause::Degraded || reports.values().any(|report| is_unseen(&report.state)) {
