@@ -460,6 +460,18 @@ impl Links {
         own.unwrap_or_else(|| members.into_values().flatten().collect())
     }
 
+    /// Where this peer is expected to run, even if the log does not list it: this node may be joining, or lag behind.
+    pub(crate) fn addresses_of(&self, peer: NodeId, myself: &Myself) -> Vec<String> {
+        if !self.config().is_member(peer) {
+            match self.lock().peers.get(&peer) {
+                None => return Vec::new(),
+                Some(link) if link.guest => return link.from_greeting.clone(),
+                Some(_) => {}
+            }
+        }
+        self.addresses_for(peer, myself)
+    }
+
     /// Resolves when this member has been removed.
     pub(crate) async fn removed(&self, peer: NodeId) {
         let mut removed = self.lock().removed.subscribe();

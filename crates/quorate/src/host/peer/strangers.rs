@@ -44,7 +44,7 @@ impl Listener {
     pub(super) async fn is_clone(&self, hello: &Hello) -> bool {
         // A copy of a directory has been started before.
         let is_restart = hello.boot > 1 && self.known_peers.is_new_start(hello);
-        if !is_restart || !self.links.config().is_member(hello.from) {
+        if !is_restart {
             return false;
         }
         let is_original = |view: &View| {
@@ -57,7 +57,7 @@ impl Listener {
                 && Stranger::of(&view.history, &self.links.history()).is_none()
         };
         let mut probes = JoinSet::new();
-        for address in self.links.addresses_for(hello.from, &self.myself) {
+        for address in self.links.addresses_of(hello.from, &self.myself) {
             let transport = self.transport.clone();
             probes.spawn(async move { ask(&*transport, &address, Question::Survey, Vec::new()).await });
         }
