@@ -1,0 +1,59 @@
+//! Copies of a data directory that the peers' records do not reveal.
+
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use crate::server::cluster::{AWAY, HOME, VOTERS};
+use crate::server::faults::Faults;
+use crate::server::reproducers::{make_leader, on_members};
+use crate::server::serve::DATA;
+use crate::server::{Fault, SETTLING};
+
+#[test]
+fn a_quick_rollback_in_an_idle_cluster_ends_the_id() {
+    let run = on_members(0, VOTERS + 1, async |cluster| {
+        let leader = &cluster.members[0];
+        make_leader(cluster, leader).await?;
+        for machine in &cluster.members[VOTERS - 1..] {
+            let id = || machine.replica().unwrap().common().id();
+            let (former, copy) = (id(), machine.volume.copy(DATA));
+            cluster.write(leader).await?;
+            sleep(Duration::from_millis(50)).await;
+            machine.kill();
+            machine.replace_data(copy);
+            machine.start();
+            sleep(SETTLING / 2).await;
+            assert_ne!(id(), former);
+            cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        }
+        // Now and then the leader has just recorded the acknowledgement, and the handshake refuses the member.
+        assert!(cluster.world.journal.mentions("has lost acknowledged entries"));
+        cluster.check().await
+    });
+    run.expect_success(0);
+}
+
+#[test]
+fn a_member_without_a_log_refuses_the_leaders_clone() {
+    super::on_cluster(0, async |cluster| {
+        let (leader, joining) = (&cluster.members[0], &cluster.members[1]);
+        make_leader(cluster, leader).await?;
+        joining.kill();
+        joining.replace_data(None);
+        joining.start();
+        while joining.replica().is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        // The leader cannot connect and backs off, so that its clone comes first.
+        cluster.world.network.route(HOME, &joining.address, AWAY);
+        joining.disconnect();
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(joining.replica().unwrap().node().status().last_log.index.0, 0);
+        cluster.world.network.route(HOME, &joining.address, HOME);
+        Faults::new(cluster)
+            .inject(Fault::Cloned, &vec![leader.clone()])
+            .await?;
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await
+    });
+}
