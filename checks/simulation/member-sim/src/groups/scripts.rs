@@ -1,5 +1,7 @@
 //! Runs with exact schedules, for states that the pairs of events reach too rarely for a short campaign.
 
+mod rollback;
+
 use std::time::Duration;
 
 use quorate::{NodeId, ReplicaSet};

@@ -1,5 +1,7 @@
 //! Runs with exact schedules, for states that the pairs of faults reach too rarely for a short campaign.
 
+mod rollback;
+
 use std::path::Path;
 use std::time::Duration;
 
