@@ -504,6 +504,7 @@ fn examine<S: StateMachine>(
             false => RecoverError::Nothing,
         });
     }
+    crate::data_dir::replace::put_back(&**disk)?;
     let machine = open(disk.clone()).map_err(StartError::Machine)?;
     let applied = machine.applied();
     let interrupted = amend::interrupted(&**disk, dir)?;

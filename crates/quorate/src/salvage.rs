@@ -301,6 +301,7 @@ fn examine<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Examined, SalvageError> {
+    crate::data_dir::replace::put_back(&**disk)?;
     let marker = Marker::read(&**disk, dir)?;
     let damaged = Arc::new(SetAside {
         disk: disk.clone(),

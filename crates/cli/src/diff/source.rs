@@ -74,7 +74,11 @@ impl Source {
             dir => nested.unwrap_or(dir),
         };
         let _lock = lock(&dir).map_err(failed)?;
-        Source::read(&dir.join(STORE), Some(&dir), scratch).map_err(failed)
+        // A crash may have interrupted its replacement.
+        let store = [STORE, "store.displaced"]
+            .into_iter()
+            .find(|name| dir.join(name).exists());
+        Source::read(&dir.join(store.unwrap_or(STORE)), Some(&dir), scratch).map_err(failed)
     }
 
     fn read(store: &Path, dir: Option<&Path>, scratch: &Path) -> io::Result<Source> {

@@ -66,7 +66,7 @@ impl pb::health_server::Health for Api {
                 let mut last = status;
                 loop {
                     match last {
-                        ServingStatus::Serving => drop(handles.refusing().await),
+                        ServingStatus::Serving => drop(handles.etcd.refusing().await),
                         ServingStatus::NotServing => tokio::time::sleep(POLL_INTERVAL).await,
                         _ => std::future::pending().await,
                     }
@@ -90,7 +90,7 @@ impl pb::health_server::Health for Api {
 }
 
 async fn serving(handles: &Handles) -> ServingStatus {
-    if handles.check_joined().await.is_err() || handles.is_stopping() {
+    if handles.etcd.check_joined().await.is_err() || handles.is_stopping() {
         ServingStatus::NotServing
     } else {
         ServingStatus::Serving

@@ -247,7 +247,9 @@ impl Consul {
         caller: &Caller,
         id: SessionId,
     ) -> Result<Option<Session>, Error> {
-        let permit = self.gate.admit(caller).await?;
+        // Without renewals during a CORRUPT alarm, the session would expire when that ends.
+        let gate = self.gate.ignoring_disputes();
+        let permit = gate.admit(caller).await?;
         self.adopt_session_rules().await?;
         let read = move |state: State<'_>, _: &mut Limit| Ok(state.own_session(id)?);
         let (

@@ -23,6 +23,8 @@ const STAGING: &str = "quorate-history.new";
 const MAGIC: &[u8; 8] = b"QUORHIS1";
 /// No valid file is larger.
 const MAX_LEN: u64 = 64 << 10;
+/// A file that cannot be saved is truncated to this length if the state is a copy, but not disputed.
+const UNDISPUTED_LEN: u64 = 1;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -61,6 +63,15 @@ impl HistoryFile {
         HistoryFile::decode(&bytes).map(Some).ok_or_else(corrupt)
     }
 
+    /// Whether the file records a dispute, or is unreadable and may have recorded one.
+    #[doc(hidden)]
+    pub fn may_be_disputed(disk: &dyn Disk) -> bool {
+        match HistoryFile::load(disk) {
+            Ok(file) => file.is_some_and(|file| file.provenance.is_disputed),
+            Err(_) => disk.open(FILE, false).and_then(|file| file.len()).ok() != Some(UNDISPUTED_LEN),
+        }
+    }
+
     /// Replaces the file, durably.
     ///
     /// # Errors
@@ -69,11 +80,16 @@ impl HistoryFile {
         replace_file(disk, FILE, STAGING, &self.encode()).inspect_err(|_| {
             // On a full disk, the log needs the space of an incomplete file.
             let _ = disk.remove(STAGING);
-            // The old file would vouch for the state after a crash. An empty one is corrupt, and vouches for nothing.
+            // The old file would vouch for the state after a crash. A truncated one is corrupt, and vouches for nothing.
             if self.provenance.source.is_some() || self.provenance.is_disputed {
+                let len = if self.provenance.is_disputed {
+                    0
+                } else {
+                    UNDISPUTED_LEN
+                };
                 let _ = disk
                     .open(FILE, true)
-                    .and_then(|file| file.set_len(0).and_then(|()| file.sync()));
+                    .and_then(|file| file.set_len(len).and_then(|()| file.sync()));
             }
         })
     }

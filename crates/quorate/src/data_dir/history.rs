@@ -17,7 +17,8 @@ pub(crate) fn load(disk: &dyn Disk, dir: &Path, identity: &Identity) -> Provenan
             let file = dir.join(FILE);
             tracing::warn!(%error, file = %file.display(), "cannot read the history of the log: rebuilding it");
             // The file may have said that the state is a copy, or disputed.
-            (provenance.source, provenance.is_disputed) = (Some(NodeId::ZERO), true);
+            (provenance.source, provenance.is_disputed) =
+                (Some(NodeId::ZERO), HistoryFile::may_be_disputed(disk));
         }
     }
     provenance

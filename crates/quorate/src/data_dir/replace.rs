@@ -17,7 +17,7 @@ mod disk;
 
 use std::io;
 use std::path::Path;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::disk::{is_full, keep_outvoted};
@@ -25,6 +25,8 @@ use quorate_base::{Damage, Disk, LogId, StateMachine};
 use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
+
+use crate::error::StartError;
 
 /// The names of one kind of state.
 struct Names {
@@ -60,6 +62,10 @@ pub(crate) struct StateDisk {
     /// What the next rename onto the state's file displaces. At other times, such a rename only updates the state.
     outgoing: Arc<Mutex<Option<Outgoing>>>,
     is_disputed: Arc<AtomicBool>,
+    /// Held while a spare is deleted.
+    deleting: Arc<Mutex<()>>,
+    /// How many spares were deleted.
+    deleted: Arc<AtomicU64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -84,15 +90,14 @@ impl StateDisk {
             disk,
             outgoing: Arc::default(),
             is_disputed: Arc::default(),
+            deleting: Arc::default(),
+            deleted: Arc::default(),
         }
     }
 
     /// Completes or undoes what a crash has interrupted. Call this before anything is written.
     pub(crate) fn recover(&self) {
-        // An unreadable history may have recorded a dispute.
-        let history = HistoryFile::load(&*self.disk);
-        let is_undisputed = history.is_ok_and(|file| file.is_none_or(|it| !it.provenance.is_disputed));
-        let disposal = Disposal::of(!is_undisputed, false);
+        let disposal = Disposal::of(HistoryFile::may_be_disputed(&*self.disk), false);
         self.note(disposal);
         if let Err(error) = self.settle(disposal) {
             tracing::warn!(%error, "cannot rename the state that a snapshot has replaced");
@@ -111,7 +116,8 @@ impl StateDisk {
         disposal: Disposal,
     ) -> io::Result<Replacement<'_>> {
         let files = self.disk.list()?;
-        if STATES.iter().any(|names| has(&files, names.current)) {
+        // A disputed state may have no file yet.
+        if self.keeps(disposal) || STATES.iter().any(|names| has(&files, names.current)) {
             flush(machine)?;
         }
         let outgoing = if machine.applied() == LogId::ZERO {
@@ -202,24 +208,26 @@ impl StateDisk {
 
     /// Repeats an operation that has found the disk full, after deleting an undisputed spare.
     fn with_space<T>(&self, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        // Another thread may find the disk full too, and delete the spare first.
+        let deleted = self.deleted.load(SeqCst);
         match operation() {
-            Err(error) if is_full(&error) && self.give_way()? => operation(),
+            Err(error) if is_full(&error) && self.give_way()? > deleted => operation(),
             done => done,
         }
     }
 
-    /// Returns whether there was a spare to delete.
+    /// Deletes an undisputed spare. Returns how many have given way so far.
     #[cold]
-    fn give_way(&self) -> io::Result<bool> {
+    fn give_way(&self) -> io::Result<u64> {
+        let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
         let files = self.disk.list()?;
         let found = STATES.iter().find(|names| has(&files, names.spare));
-        let Some(names) = found.filter(|_| !self.is_disputed.load(SeqCst)) else {
-            return Ok(false);
-        };
-        if self.remove_spare(names)? {
+        if let Some(names) = found.filter(|_| !self.is_disputed.load(SeqCst)) {
+            self.remove_spare(names)?;
+            self.deleted.fetch_add(1, SeqCst);
             tracing::info!(file = names.spare, "deleted the spare: its disk space is needed");
         }
-        Ok(true)
+        Ok(self.deleted.load(SeqCst))
     }
 
     /// Returns false if another thread was first.
@@ -245,6 +253,21 @@ impl StateDisk {
     fn outgoing(&self) -> MutexGuard<'_, Option<Outgoing>> {
         self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+/// Undoes a replacement that a crash has interrupted, for a tool that opens the state of a stopped member.
+pub(crate) fn put_back(disk: &dyn Disk) -> Result<(), StartError> {
+    let undo = || {
+        let files = disk.list()?;
+        let mut interrupted = STATES
+            .iter()
+            .filter(|names| has(&files, names.old) && !has(&files, names.current));
+        interrupted.try_for_each(|names| {
+            disk.rename(names.old, names.current)
+                .and_then(|()| disk.sync_dir())
+        })
+    };
+    undo().map_err(StartError::io("put back the state that a snapshot was replacing"))
 }
 
 fn has(files: &[String], name: &str) -> bool {

@@ -85,6 +85,9 @@ impl WatchedDisk {
                 // A machine that rebuilds in place has written to the deleted file.
                 if let Some((name, _)) = awaited.take_if(|awaited| awaited.1 < repaired())
                     && !self.files().contains_key(&name)
+                    // A snapshot also takes the file away, for a moment.
+                    && stop.wait().await
+                    && !self.files().contains_key(&name)
                 {
                     return on_loss(self.path.join(name));
                 }
