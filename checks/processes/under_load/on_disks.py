@@ -42,6 +42,8 @@ def errors(run: Run) -> None:
         for files, call, error, most in run.rng.sample(ERRORS, len(ERRORS)):
             member = run.rng.choice([cluster.leader(), *cluster.members])
             what = f"{call} of the {files} failed with {error} at {member.name}"
+            # A spare would give way, and the write would rightly be repeated.
+            (member.data / "store.spare").unlink(missing_ok=True)
             failed, again = faults.fail_call(member, FILES[files], call, error, run.rng.randrange(1, most))
             if (code := member.process.returncode) != 1:
                 raise Failed(f"{what}, and it ended with {code}: {member.log_tail()}")

@@ -99,7 +99,9 @@ fn no_crash_loses_the_replaced_state_even_if_an_earlier_release_starts_next() {
                 if member.machine.0 != b"third" {
                     member.restore("third", disposal).unwrap();
                 }
-                assert_eq!(member.files_with("second"), [name], "call {nth}, seed {seed}");
+                // On this disk, a crash during a rename may leave both names, so a state may be kept twice.
+                let files = member.files_with("second");
+                assert!(has(&files, name), "call {nth}, seed {seed}: {files:?}");
             }
             if is_done {
                 assert!(nth > 6, "only {nth} calls");
@@ -181,4 +183,54 @@ fn the_state_of_a_former_id_becomes_the_spare_only_while_one_is_needed() {
     std::fs::write(&spare, "").unwrap();
     adopt_spare(former.path(), dir.path()).unwrap();
     assert_eq!(std::fs::read(spare).unwrap(), b"former");
+}
+
+#[test]
+fn a_disputed_state_is_kept_before_its_first_checkpoint() {
+    let mut member = Member::start(MemDisk::default());
+    member.machine.apply(LogId::new(1, 1), &"first".into());
+    member.restore("second", Keep).unwrap();
+    assert_eq!(member.files_with("first"), ["checkpoint.outvoted-1"]);
+}
+
+#[test]
+fn an_offline_tool_finds_a_state_after_any_crash() {
+    for (nth, seed) in (0..12).flat_map(|nth| (0..8).map(move |seed| (nth, seed))) {
+        let mut crashed = Member::with_spare();
+        crashed.medium.fail_at(nth, Fault::Crash);
+        let _ = crashed.restore("third", Spare);
+        let medium = crashed.medium.after_random_crash(seed);
+        put_back(&*medium.shared()).unwrap();
+        assert!(
+            medium.files().contains_key("checkpoint"),
+            "call {nth}, seed {seed}"
+        );
+    }
+}
+
+#[test]
+fn a_write_is_repeated_if_another_thread_has_deleted_the_spare() {
+    let disk = Member::with_spare().disk;
+    let is_first = std::cell::Cell::new(true);
+    let write = || {
+        if is_first.replace(false) {
+            disk.give_way()?;
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        Ok(())
+    };
+    disk.with_space(write).unwrap();
+}
+
+#[test]
+fn a_history_that_cannot_be_saved_still_tells_a_copy_from_a_dispute() {
+    for is_disputed in [false, true] {
+        let (medium, mut file) = (MemDisk::default(), HistoryFile::new(1, 1, Default::default()));
+        file.save(&*medium.shared()).unwrap();
+        (file.provenance.source, file.provenance.is_disputed) = (Some(crate::NodeId(2)), is_disputed);
+        medium.fail_at(1, Fault::Nothing(io::ErrorKind::StorageFull));
+        file.save(&*medium.shared()).unwrap_err();
+        assert!(HistoryFile::load(&*medium.shared()).is_err());
+        assert_eq!(HistoryFile::may_be_disputed(&*medium.shared()), is_disputed);
+    }
 }
