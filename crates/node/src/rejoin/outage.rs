@@ -82,6 +82,10 @@ pub fn should_recover(own: &View, can_start: bool, replies: &[Reply]) -> Option<
             Reply::Waiting(other) if other.data != Data::Intact || is_held(other, own) => {
                 place_of(&own.config, &other.addresses) == Ok(id)
             }
+            // It is back on data from before an earlier recovery, and stops when it meets the next successor.
+            Reply::Member(other) if is_successor(&own.config, other.cluster) => {
+                place_of(&own.config, &describe(&other.config, other.member).addresses) == Ok(id)
+            }
             _ => false,
         })
     };

@@ -180,3 +180,15 @@ fn only_the_successor_of_its_own_history_stops_a_member() {
             && !is_stopped_by(CLUSTER + 1, Some(5))
     );
 }
+
+#[test]
+fn members_that_run_a_predecessor_do_not_hold_up_a_recovery() {
+    let mut source = Source {
+        view: follower(1, three()),
+        can_start: true,
+    };
+    let others = [Reply::Member(changed(leader(2, three()), |it| it.cluster = 99))];
+    assert_eq!(source.decide(&others), Action::Wait(Cause::AwaitsOthers));
+    keep_places(&mut source.view.config, &three(), 99);
+    assert_eq!(source.decide(&others), Action::Recover);
+}

@@ -303,7 +303,10 @@ impl Cluster<'_> {
                 .await
                 .ok_or("a healthy member gives no report")?
                 .kept;
-            let is_kept = |name: &str| name == REPLACED || kept.iter().any(|kept| kept.path.ends_with(name));
+            // By repair rule 13, a spare is kept without a report.
+            let is_kept = |name: &str| {
+                [REPLACED, "store.spare"].contains(&name) || kept.iter().any(|kept| kept.path.ends_with(name))
+            };
             let data = machine.volume.copy(DATA);
             present.extend(data.iter().flat_map(|data| data.markers(&is_kept)));
         }

@@ -3,13 +3,12 @@
 
 use std::path::Path;
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::NodeId;
 use quorate::Remedy::{self, *};
 use quorate::recover::Recovery;
-use quorate_kv::{AlarmAction, AlarmKind};
+use quorate_kv::AlarmAction;
 use quorate_replica::{Caller, Lifecycle, Replica, recover};
 use tokio::time::sleep;
 
@@ -32,11 +31,6 @@ fn is_serving(machine: &Machine<'_>) -> bool {
         })
 }
 
-pub async fn has_corrupt_alarm(replica: Arc<Replica>) -> bool {
-    let status = replica.diagnostics().status(&Caller::default()).await;
-    status.is_ok_and(|status| status.alarms.iter().any(|it| it.kind == AlarmKind::Corrupt))
-}
-
 impl<'a> Cluster<'a> {
     /// All remedies that are named, each with the member that it applies to.
     async fn named_remedies(&self) -> Vec<(Remedy, Rc<Machine<'a>>)> {
@@ -44,7 +38,7 @@ impl<'a> Cluster<'a> {
         for machine in &self.members {
             let mut own = machine.advice().map(|advice| advice.remedies).unwrap_or_default();
             // A service manager does this too.
-            own.extend((!own.contains(&Rejoin)).then_some(Start));
+            own.push(Start);
             named.extend(own.into_iter().map(|remedy| (remedy, machine.clone())));
             for (remedy, name) in doctor::advice(machine).await {
                 let target = self.members.iter().find(|other| Some(other.name()) == name);
@@ -96,7 +90,13 @@ impl<'a> Cluster<'a> {
     fn applies(&self, remedy: &Remedy, machine: &Machine<'a>) -> bool {
         let serves = self.leader().is_some_and(|leader| is_serving(&leader));
         match remedy {
-            Start => !machine.is_running(),
+            // Its last words may show that a plain start is of no use.
+            Start => {
+                !machine.is_running()
+                    && machine
+                        .advice()
+                        .is_none_or(|it| it.remedies.contains(&Start) || !it.remedies.contains(&Rejoin))
+            }
             CheckSettings => false,
             FreeSpace => machine.volume.is_filled(),
             CheckAddresses => self.members.iter().any(|it| it.is_crossed.get()),
