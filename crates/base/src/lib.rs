@@ -25,23 +25,7 @@ pub use machine::{Digest, Job, LogRetention, SnapshotReader, StateMachine};
 #[doc(hidden)]
 pub use shrink::Shrink;
 
-/// What to do about a member whose data must not be used. Error messages end with this. With its old id and
+/// What to do about a member whose data must not be used. With its old id and
 /// without its data, the member could vote twice.
 pub const REJOIN: &str = "unless it is set to rejoin by itself, remove this member and let it rejoin the cluster as a new member, with a new ID and an empty data \
      directory; if no other member has the data, `quorate salvage` saves what is intact";
-
-/// The message without the manual remedy that it may end with, for a member that may not need an operator. A peer's
-/// refusal arrives as text, so the remedy can only be recognized by its first words.
-#[doc(hidden)]
-pub fn without_remedy(message: &str) -> &str {
-    let starts = [
-        "unless it is set to rejoin by itself",
-        "Put it back, replace this member",
-    ];
-    match starts.into_iter().find_map(|start| message.split_once(start)) {
-        Some((cause, _)) => cause
-            .trim_end_matches("Otherwise, ")
-            .trim_end_matches([':', ';', '.', ' ']),
-        None => message,
-    }
-}

@@ -56,6 +56,8 @@ pub enum Action {
     ReadLog,
     /// Find out whether a recovery would accept the directory. If not, stop announcing its log.
     Verify,
+    /// Record that the directory's cluster has a successor, and inspect it again.
+    Retire,
     /// Survey again after a pause.
     Wait(Cause),
     /// End the process.
@@ -151,8 +153,20 @@ impl Supervisor {
             Step::Bootstrap => Action::Bootstrap,
             Step::Join(at, id) => Action::Join(at, id),
             Step::Ask(at) => Action::Rejoin(at),
+            // If it only waited, a restart while the successor is down would resume the former cluster.
+            Step::Wait(_) if self.meets_successor(replies) => Action::Retire,
             Step::Wait(obstacle) => self.blocked(obstacle, replies),
         }
+    }
+
+    fn meets_successor(&self, replies: &[Reply]) -> bool {
+        let own = &self.applicant;
+        let mark = successor_mark(own.cluster, own.history.id());
+        own.data == Data::Intact
+            && replies
+                .iter()
+                .filter_map(Reply::view)
+                .any(|view| view.config.removed.contains(&mark))
     }
 
     /// Nothing in the replies keeps the member from starting, but a recovery may.

@@ -92,11 +92,13 @@ impl Cause {
             Cause::Outdated | Cause::Denied(Denial::Features) => vec![Upgrade],
             Cause::Storage => vec![FreeSpace],
             Cause::Failed | Cause::Denied(Denial::Busy) => vec![],
-            Cause::Unconfirmed(_) | Cause::Denied(Denial::WouldLoseQuorum) => vec![Start],
+            Cause::Unconfirmed(_) | Cause::Denied(Denial::WouldLoseQuorum) => vec![Start, CheckAddresses],
             Cause::SettingsDiffer => vec![CheckAddresses, CheckSettings],
             Cause::Unreachable => vec![Start, Rejoin],
             Cause::NoLeader => vec![CheckAddresses, StopClone],
-            Cause::NoQuorum(Outage { survivor: None, .. }) => vec![Start, CheckVolumes, RestoreBackup],
+            Cause::NoQuorum(Outage { survivor: None, .. }) => {
+                vec![Start, CheckAddresses, CheckVolumes, RestoreBackup]
+            }
             Cause::NoQuorum(Outage {
                 survivor: Some((name, cluster)),
                 is_permanent,
@@ -110,9 +112,9 @@ impl Cause {
             Cause::Denied(Denial::Connected) => vec![StopClone],
             Cause::OtherHistory(_) => vec![CheckAddresses, CheckVolumes, MoveAway, RecoverOffline],
             Cause::NotListed => vec![CheckAddresses, MoveAway],
-            Cause::AwaitsSource => vec![Start, RecoverOffline, RestoreBackup],
+            Cause::AwaitsSource => vec![Start, CheckAddresses, RecoverOffline, RestoreBackup],
             Cause::Unrecoverable => vec![RecoverOffline, RestoreBackup],
-            Cause::AwaitsOthers => vec![Start, RecoverOffline],
+            Cause::AwaitsOthers => vec![Start, CheckAddresses, RecoverOffline],
             Cause::NewerLog { name, cluster } => vec![recover_from(name, cluster), RecoverOffline],
         };
         remedies.retain(|remedy| !is_automatic || *remedy != Rejoin);

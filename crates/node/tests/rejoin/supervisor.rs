@@ -192,3 +192,21 @@ fn members_that_run_a_predecessor_do_not_hold_up_a_recovery() {
     keep_places(&mut source.view.config, &three(), 99);
     assert_eq!(source.decide(&others), Action::Recover);
 }
+
+#[test]
+fn a_member_that_waits_for_its_successor_gives_up_the_former_cluster() {
+    let mut successor = changed(follower(2, three()), |it| it.cluster = 99);
+    keep_places(&mut successor.config, &three(), CLUSTER);
+    let action = |view: &View| {
+        decide(
+            supervisor(with_data(1, Data::Intact), None),
+            &[Reply::Member(view.clone())],
+        )
+    };
+    assert!(
+        matches!(action(&successor), Action::Wait(_)),
+        "it may be another history's"
+    );
+    successor.config.removed.insert(successor_mark(CLUSTER, None));
+    assert_eq!(action(&successor), Action::Retire);
+}

@@ -37,6 +37,7 @@ enum Outcome {
     Start,
     Join(NodeId, Box<View>),
     Recover,
+    Retire,
     LookAgain,
 }
 
@@ -73,6 +74,7 @@ impl Rejoin {
                 Outcome::Start => break None,
                 Outcome::Join(id, view) => break Some(self.make_room(config, found, id, *view).await?),
                 Outcome::Recover => self.recover(config, found).await?,
+                Outcome::Retire => self.loss = Some(wording::describe(Cause::Superseded, &config.members)),
                 Outcome::LookAgain => self.loss = None,
             }
         };
@@ -86,7 +88,10 @@ impl Rejoin {
     }
 
     async fn inspect(&mut self, config: &Config) -> Result<Found, Box<Exit>> {
-        let voters = self.last_run.as_ref().map(|run| run.membership.voters.len());
+        let voters = self
+            .last_run
+            .as_ref()
+            .map_or(0, |run| run.membership.voters.len());
         let inspection = Inspection {
             dir: config.data_dir.clone(),
             features: config.features,
@@ -94,8 +99,7 @@ impl Rejoin {
             forbids_restart: self
                 .loss
                 .as_ref()
-                .zip(voters)
-                .is_some_and(|(loss, voters)| loss.cause.forbids_restart(voters)),
+                .is_some_and(|loss| loss.cause.forbids_restart(voters)),
             request: self.request.clone(),
             has_recoverer: self.recoverer.is_some(),
             may_recover: self.may_recover,
@@ -228,6 +232,7 @@ impl Rejoin {
                             _ => supervisor.denied(Denial::Busy),
                         }
                     }
+                    Action::Retire => return Ok(Outcome::Retire),
                     Action::Recover => return Ok(Outcome::Recover),
                     // The lobby stays open meanwhile. Otherwise the source would miss the newer log, and go ahead.
                     Action::Verify => {
