@@ -54,7 +54,7 @@ type Modules = BTreeMap<String, String>;
 fn modules(krate: &str) -> Modules {
     let (sources, mut files) = (root().join("crates").join(krate).join("src"), Vec::new());
     rust_files(&sources, &mut files);
-    files.retain(|file| !file.ends_with("tests.rs"));
+    files.retain(|file| !file.ends_with("tests.rs") && !file.with_file_name("").ends_with("tests"));
     let read = |file: &std::path::PathBuf| {
         let name = file.strip_prefix(&sources).unwrap().with_extension("");
         let text = std::fs::read_to_string(file).unwrap();

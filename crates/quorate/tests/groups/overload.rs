@@ -21,7 +21,11 @@ fn writers(replica: &Replica, count: usize, commands: usize) -> JoinSet<()> {
 
 #[tokio::test]
 async fn a_busy_group_moves() {
-    let hosts = Hosts::start(&THREE).await;
+    // On a busy machine, this load would cause elections, and each begins the snapshot again.
+    let hosts = Hosts::start_with(&THREE, |builder| {
+        builder.configure(|config| config.election = ELECTION * 10)
+    })
+    .await;
     hosts.create(1, &[A, B]).await;
     for host in [A, B] {
         hosts.faults(host).set(G1, Fault::IsLarge);

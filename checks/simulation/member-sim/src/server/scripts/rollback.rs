@@ -19,7 +19,11 @@ fn a_quick_rollback_in_an_idle_cluster_ends_the_id() {
             let id = || machine.replica().unwrap().common().id();
             let (former, copy) = (id(), machine.volume.copy(DATA));
             cluster.write(leader).await?;
-            sleep(Duration::from_millis(50)).await;
+            // The majority does not need this member, so it may get the entry in a later batch.
+            let status = || leader.replica().unwrap().node().status();
+            while status().peers[&former].matched < Some(status().last_log.index) {
+                sleep(Duration::from_millis(5)).await;
+            }
             machine.kill();
             machine.replace_data(copy);
             machine.start();
