@@ -162,7 +162,8 @@ fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> S
          Recovery creates a single-member cluster with a new cluster ID from this data.\n\
          Continue only if a majority of the members is permanently lost. If several\n\
          members survive, use the one whose last log entry has the highest term and,\n\
-         among those, the highest index. {others}\n"
+         among those, the highest index. {others}\n\
+         Members that still run the former cluster stop when they reach this one.\n"
     )
 }
 

@@ -23,8 +23,8 @@ mod outage;
 
 pub use applicant::{Obstacle, Step};
 pub use files::Files;
-pub(crate) use ids::hash;
 pub use ids::{LIMIT_PERIOD, is_replacement, is_successor, keep_places, recent_replacements};
+pub(crate) use ids::{describe, hash};
 pub use leader::{Denial, Evidence, Grant, judge, place_of};
 pub use message::{Applicant, Data, Question, Reply, View};
 pub use outage::{Outage, newer_log, should_recover};

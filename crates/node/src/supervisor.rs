@@ -11,7 +11,8 @@ mod running;
 use quorate_base::{LogId, NodeId};
 
 use crate::rejoin::{
-    Applicant, Data, Denial, Obstacle, Outage, Reply, Step, View, newer_log, should_recover,
+    Applicant, Data, Denial, Obstacle, Outage, Reply, Step, View, describe, is_successor, newer_log,
+    place_of, should_recover,
 };
 
 pub use cause::Cause;
@@ -70,6 +71,8 @@ pub enum Action {
 pub struct Supervisor {
     /// The directory and the settings, as the peers are told.
     pub applicant: Applicant,
+    /// The members that the settings list.
+    pub names: Vec<(NodeId, String)>,
     /// Why the data is unusable.
     pub loss: Option<Cause>,
     /// The operator's request.
@@ -91,9 +94,25 @@ impl Supervisor {
         self.applicant.data == Data::Intact && self.source.is_none() && !(self.is_automatic() && has_peers)
     }
 
-    /// Whether a member's reply counts. A cluster that has a successor may still have a leader for a moment.
-    pub fn heeds(&self, view: &View) -> bool {
-        self.loss != Some(Cause::Superseded) || view.cluster != self.applicant.cluster
+    /// Whether a member's reply counts. `visitor` is its address if only its own connection has made that known.
+    pub fn heeds(&self, view: &View, visitor: Option<&str>) -> bool {
+        if view.cluster == self.applicant.cluster {
+            // A cluster that has a successor may still have a leader for a moment.
+            return self.loss != Some(Cause::Superseded);
+        }
+        visitor.is_none_or(|address| !self.is_copy(view, address))
+    }
+
+    /// Whether a recovered cluster's only voter runs elsewhere than its original. Such a copy, made for a test, connects to
+    /// the real members and has places for them. Only an operator's request says that the member has moved instead.
+    fn is_copy(&self, view: &View, address: &str) -> bool {
+        let name = describe(&view.config, view.member).name;
+        let is_requested = |it: &Request| it.source == name && is_successor(&view.config, it.cluster);
+        let is_listed_elsewhere =
+            |(id, listed): &(NodeId, String)| *id == view.member || (*listed == name && !name.is_empty());
+        let is_displaced = self.names.iter().any(is_listed_elsewhere)
+            || place_of(&view.config, &[address.to_owned()]) != Ok(view.member);
+        view.config.voters.len() == 1 && is_displaced && !self.request.as_ref().is_some_and(is_requested)
     }
 
     /// Whether a survey need not wait for further replies after this one.

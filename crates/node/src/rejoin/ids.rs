@@ -20,7 +20,7 @@ pub(super) fn addresses(config: &Membership, id: NodeId) -> Vec<String> {
     describe(config, id).addresses
 }
 
-pub(super) fn describe(config: &Membership, id: NodeId) -> About {
+pub(crate) fn describe(config: &Membership, id: NodeId) -> About {
     let about = config.about.get(&id).and_then(|about| About::decode(about).ok());
     about.unwrap_or_default()
 }

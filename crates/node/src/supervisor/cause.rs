@@ -81,7 +81,7 @@ impl Cause {
         };
         let mut remedies = match self {
             Cause::Damaged | Cause::Mismatched => vec![Rejoin, AddAgain, RestoreBackup],
-            Cause::DamagedState => vec![MoveAway, RecoverOffline, RestoreBackup],
+            Cause::DamagedState => vec![MoveAway, RestoreBackup],
             Cause::Rejected => vec![Rejoin, AddAgain, StopClone, RecoverOffline],
             Cause::FilesLost => vec![CheckVolumes, Rejoin, AddAgain, RestoreBackup],
             Cause::Contradicted => vec![MoveAway, RecoverOffline],

@@ -200,11 +200,13 @@ impl Rejoin {
         }
         let (began, mut backoff) = (Instant::now(), Backoff::new(PAUSES.0, PAUSES.1));
         loop {
-            contacts.extend(lobby.visitors());
+            contacts.add_visitors(lobby.visitors());
             let survey = contacts
-                .survey(transport, &|view| supervisor.heeds(view), &|view| {
-                    supervisor.ends_survey(view)
-                })
+                .survey(
+                    transport,
+                    &|view, visitor| supervisor.heeds(view, visitor),
+                    &|view| supervisor.ends_survey(view),
+                )
                 .await;
             let mut action = supervisor.decide(&survey.replies);
             let cause = loop {
@@ -349,6 +351,11 @@ impl Rejoin {
         supervisor.applicant = self.applicant(config, found)?;
         supervisor.loss = found.loss.as_ref().map(|loss| loss.cause.clone());
         (supervisor.request, supervisor.source) = (self.request.clone(), found.source.clone());
+        supervisor.names = config
+            .members
+            .iter()
+            .map(|(id, member)| (*id, member.name.clone()))
+            .collect();
         supervisor.can_verify = self.recoverer.is_some();
         Ok(supervisor)
     }

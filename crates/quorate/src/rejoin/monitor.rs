@@ -69,7 +69,7 @@ impl Rejoin {
                     .flat_map(|member| member.addresses.clone()),
             );
             let survey = contacts
-                .survey(transport, &|_| true, &|view| {
+                .survey(transport, &|_, _| true, &|view| {
                     view.leads && view.cluster == own.view.cluster
                 })
                 .await;

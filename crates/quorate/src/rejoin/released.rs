@@ -67,7 +67,7 @@ impl Rejoin {
         );
         loop {
             let survey = contacts
-                .survey(&transport, &|_| true, &|view| {
+                .survey(&transport, &|_, _| true, &|view| {
                     view.leads && view.cluster == own.cluster
                 })
                 .await;

@@ -19,10 +19,15 @@ pub(super) const MAX_CONTACTS: usize = 256;
 
 type Test<'a> = &'a (dyn Fn(&View) -> bool + Sync);
 
+/// It also gets the address, if that is only a visitor's.
+type Filter<'a> = &'a (dyn Fn(&View, Option<&str>) -> bool + Sync);
+
 /// The peer addresses of the other members.
 pub(super) struct Contacts {
     own: Vec<String>,
     others: BTreeSet<String>,
+    /// Those that are known only because a process has connected from there.
+    visitors: BTreeSet<String>,
 }
 
 /// The replies, and at the same indexes the addresses that gave them.
@@ -39,6 +44,7 @@ impl Contacts {
         Contacts {
             own: own.to_vec(),
             others: BTreeSet::new(),
+            visitors: BTreeSet::new(),
         }
     }
 
@@ -56,8 +62,17 @@ impl Contacts {
         }
     }
 
+    pub fn add_visitors(&mut self, addresses: BTreeSet<String>) {
+        for address in addresses {
+            if !self.others.contains(&address) && self.insert(address.clone()) {
+                self.visitors.insert(address);
+            }
+        }
+    }
+
     /// Returns whether the address is new.
     fn insert(&mut self, address: String) -> bool {
+        self.visitors.remove(&address);
         let is_own = self.own.iter().any(|own| own.eq_ignore_ascii_case(&address));
         !is_own && self.others.len() < MAX_CONTACTS && self.others.insert(address)
     }
@@ -67,7 +82,7 @@ impl Contacts {
     pub async fn survey(
         &mut self,
         transport: &Arc<dyn Transport>,
-        heeds: Test<'_>,
+        heeds: Filter<'_>,
         ends: Test<'_>,
     ) -> Survey {
         let own = self.own.clone();
@@ -86,10 +101,13 @@ impl Contacts {
                 }
                 Err(error) => std::panic::resume_unwind(error.into_panic()),
             };
-            if reply.view().is_some_and(|view| !heeds(view)) {
+            if reply
+                .view()
+                .is_some_and(|view| !heeds(view, self.visitors.get(&address).map(String::as_str)))
+            {
                 survey
                     .failures
-                    .push((address, "it still runs the former cluster".into()));
+                    .push((address, "it runs a former cluster, or a recovered copy".into()));
                 continue;
             }
             let is_last = reply.view().is_some_and(ends);

@@ -1,4 +1,4 @@
-//! Puts causes and remedies into words. Each remedy is one sentence, so the text and the values always agree.
+//! Puts causes and remedies into words. Each remedy is one sentence.
 
 use std::collections::BTreeMap;
 
@@ -103,7 +103,8 @@ pub(super) fn describe(cause: Cause, members: &BTreeMap<NodeId, Member>) -> Faul
 impl Wording {
     pub(super) fn advise(&self, fault: &Fault, remedies: Vec<Remedy>) -> Advice {
         let mut message = fault.evidence.clone();
-        for remedy in &remedies {
+        // The state machine's errors name these remedies themselves.
+        for remedy in remedies.iter().filter(|_| fault.cause != Cause::DamagedState) {
             message = format!(
                 "{}. {}",
                 message.trim_end_matches('.'),
@@ -172,7 +173,6 @@ impl Wording {
                     Cause::Rejected => "If most members are rejected, as after restoring volume snapshots",
                     Cause::AwaitsOthers => "If their machines are gone",
                     Cause::AwaitsSource => "If that member has lost its data",
-                    Cause::DamagedState => "If they have no quorum",
                     Cause::Unrecoverable => "If another member has data",
                     _ => "If that fails",
                 };

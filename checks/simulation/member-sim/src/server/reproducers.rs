@@ -21,7 +21,8 @@ pub const DISPUTED_READ: &str = "disputed-read";
 type Script = fn(u64) -> Run<()>;
 
 /// The scripts, by the names of their campaigns.
-pub const SCRIPTS: [(&str, Script); 9] = [
+pub const SCRIPTS: [(&str, Script); 10] = [
+    ("test-copy", test_copy),
     ("older-source", older_source),
     ("files", lost_files),
     ("damaged-survivor", damaged_survivor),
@@ -323,5 +324,36 @@ fn older_source(seed: u64) -> Run<()> {
         cluster.is_lossless.set(false);
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
         cluster.check_end(true).await
+    })
+}
+
+/// A copy that was recovered at another address takes no member, even an empty one whose cluster has no leader.
+fn test_copy(seed: u64) -> Run<()> {
+    on_members(seed, VOTERS, async |cluster| {
+        let (original, wiped) = (&cluster.members[0], &cluster.members[1]);
+        let former = original
+            .replica()
+            .ok_or("it runs no node")?
+            .node()
+            .status()
+            .cluster;
+        let mut flags = original.flags.borrow().clone();
+        flags.members = [(original.name(), "127.0.1.1:2380".into())].into();
+        let copy = Machine::new(cluster.world, "copy".into(), HOME, flags);
+        copy.replace_data(original.volume.copy(DATA));
+        copy.offline(|| recover_with(Path::new(DATA), Recovery::of(former).keep_members(true)))
+            .map_err(|error| error.to_string())?;
+        copy.start();
+        cluster.write(original).await?;
+        [original, wiped].iter().for_each(|machine| machine.kill());
+        wiped.replace_data(None);
+        wiped.start();
+        sleep(SETTLING).await;
+        if !cluster.world.journal.mentions("or a recovered copy") {
+            return Err("the empty member has not turned the copy down".into());
+        }
+        original.start();
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        cluster.check().await
     })
 }
