@@ -117,7 +117,14 @@ impl Supervisor {
 
     /// Whether a survey need not wait for further replies after this one.
     pub fn ends_survey(&self, view: &View) -> bool {
-        view.leads && (self.applicant.data != Data::Intact || view.cluster == self.applicant.cluster)
+        view.leads
+            && (self.applicant.data != Data::Intact
+                || (view.cluster == self.applicant.cluster && !self.is_stranger(view)))
+    }
+
+    fn is_stranger(&self, view: &View) -> bool {
+        view.cluster == self.applicant.cluster
+            && self.applicant.history.relation_to(&view.history).is_conflict()
     }
 
     /// Decides from the replies to one survey.
@@ -154,9 +161,12 @@ impl Supervisor {
     }
 
     fn choose(&mut self, replies: &[Reply]) -> Action {
+        // A cluster with the same IDs and another history must not make a recovery seem unnecessary.
+        let mut related = replies.to_vec();
+        related.retain(|reply| !reply.view().is_some_and(|view| self.is_stranger(view)));
         // This comes first, since the others give up the recovery once its source runs.
         if let Some(source) = &self.source {
-            let action = source.decide(replies);
+            let action = source.decide(&related);
             self.source.take_if(|_| action == Action::DeclineRecovery);
             return action;
         }
@@ -164,7 +174,7 @@ impl Supervisor {
             return Action::Refuse(Cause::Superseded);
         }
         match self.applicant.next_step(replies) {
-            Step::Start => self.start(replies),
+            Step::Start => self.start(&related),
             // The data may be at a member that is not an initial one.
             Step::Bootstrap | Step::Wait(Obstacle::Unconfirmed(_)) if self.request.is_some() => {
                 Action::Wait(Cause::AwaitsSource)

@@ -130,10 +130,15 @@ mod servers {
         );
     }
 
-    /// A voter with a twin's directory reaches the twin's peers, a learner's address leads to a twin, and so does a wiped voter's.
+    /// A voter with a twin's directory reaches the twin's peers, a learner's address leads to a twin, and so do those of a wiped voter
+    /// and of a recovery's source.
     #[test]
     fn pairs_that_once_failed_with_a_twin() {
-        check_selected("servers", [1679216809, 324, 233, 481], &[Excuse::JoinedTwin]);
+        check_selected(
+            "servers",
+            [1679216809, 324, 233, 481, 3308],
+            &[Excuse::JoinedTwin],
+        );
     }
 
     /// A member has an ID that the cluster does not know, a recovery is requested from an empty member, and only a
