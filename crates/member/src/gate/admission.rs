@@ -112,7 +112,7 @@ impl Gate {
     }
 
     /// Waits until this member [serves](Lifecycle::is_serving), but no longer than a request may take. Fails
-    /// if its store is [disputed](super::dispute).
+    /// if its store is disputed.
     pub async fn ready(&self) -> Result<(), Error> {
         self.until_serving(false).await?;
         self.check_undisputed()
