@@ -152,6 +152,10 @@ fn members_find_a_cluster_that_was_recovered_from_a_later_member() {
         sleep(SETTLING).await;
         former.iter().for_each(|machine| machine.start());
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        let has_resumed = world
+            .journal
+            .mentions("stopping: this member's cluster was replaced");
+        assert!(!has_resumed, "a member has started in the former cluster");
         cluster.check_end(true).await
     });
     run.expect_success(0);
