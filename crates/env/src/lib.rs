@@ -37,6 +37,17 @@ pub fn wall_clock() -> SystemTime {
     SystemTime::now()
 }
 
+/// The size of a new log segment, which is `usual` outside a simulation.
+#[doc(hidden)]
+#[inline]
+pub fn segment_bytes(usual: u32) -> u32 {
+    #[cfg(feature = "simulation")]
+    if let Some(process) = simulation::current() {
+        return usual.min(process.max_segment_bytes());
+    }
+    usual
+}
+
 #[cfg(not(feature = "simulation"))]
 pub use tokio::select;
 

@@ -33,6 +33,12 @@ pub trait Process: Send + Sync {
 
     /// The files that the process sees.
     fn file_system(&self) -> &dyn FileSystem;
+
+    /// A limit on the size of new log segments.
+    #[doc(hidden)]
+    fn max_segment_bytes(&self) -> u32 {
+        u32::MAX
+    }
 }
 
 thread_local! {

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use quorate_base::{Disk, Index, LogId, Term};
 use quorate_env::fs;
 use quorate_node::begun;
-use quorate_wal::{Options, Wal};
+use quorate_wal::Wal;
 
 use crate::config::Config;
 use crate::data_dir::foreign::foreign;
@@ -101,7 +101,7 @@ pub fn found(
     let mut identity =
         Identity::new(&claim, &mut random).map_err(StartError::io("generate a random number"))?;
     identity.set_members(&addresses(&config));
-    let mut wal = Wal::open(disk.clone(), Options::new(identity.log()), &mut |_| ())?;
+    let mut wal = Wal::open(disk.clone(), crate::opened::log_options(&identity), &mut |_| ())?;
     let records = begun(at, founding(&config), config.features);
     let written = wal.append(&[records]).map_err(io::Error::other);
     written.map_err(cannot("write the log in"))?;

@@ -227,6 +227,12 @@ pub(crate) fn open_log(
     open_log_with(identity, disk, dir, Shrink::default())
 }
 
+pub(crate) fn log_options(identity: &Identity) -> Options {
+    let mut options = Options::new(identity.log());
+    options.segment_bytes = quorate_env::segment_bytes(options.segment_bytes);
+    options
+}
+
 fn open_log_with(
     identity: &mut Identity,
     disk: &Arc<dyn Disk>,
@@ -234,7 +240,7 @@ fn open_log_with(
     shrink: Shrink,
 ) -> Result<(Wal, Boot), StartError> {
     let mut log = Boot::new();
-    let usual = Options::new(identity.log());
+    let usual = log_options(identity);
     let options = Options {
         must_exist: identity.founded(),
         segment_bytes: shrink.limit("wal.segment", usual.segment_bytes, 16 << 10..=512 << 10),

@@ -29,6 +29,7 @@ const SETTLING: Duration = Duration::from_secs(20);
 /// Runs a case. The result has the remedies that were needed.
 pub fn run(case: Case, seed: u64) -> Run<Vec<Remedy>> {
     World::run(seed, async |world| {
+        world.choose_segment_size(seed);
         let fleet = Fleet::new(world);
         let backups = create_groups(&fleet).await?;
         beside(scenario(&fleet, case, &backups), fleet.client()).await

@@ -4,6 +4,9 @@ use std::process::ExitCode;
 
 use quorate_member_sim::{Excuse, campaign};
 
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
 const USAGE: &str = "usage: quorate-member-sim CAMPAIGN FIRST_SEED COUNT
 
 One seed prints its log. The first 15680 seeds of `servers`, and the first 3872

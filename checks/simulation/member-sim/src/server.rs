@@ -48,6 +48,7 @@ pub fn run_tiny(case: Case, seed: u64) -> Run<Vec<Remedy>> {
 
 fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
     World::run(seed, async |world| {
+        world.choose_segment_size(seed);
         let witness = case.has_witness().then(|| Access(world.bucket()));
         let flags = Flags {
             auto_rejoin: case.auto_rejoin,

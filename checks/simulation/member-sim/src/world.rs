@@ -16,7 +16,7 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use quorate_test_cluster::parts::rng::Rng;
+use quorate_test_cluster::parts::rng::{Rng, mix};
 
 pub use bucket::{Access, Bucket, Condition};
 pub use journal::Journal;
@@ -79,6 +79,7 @@ pub struct World {
     pub journal: Arc<Journal>,
     pub network: Arc<Network>,
     excuses: Mutex<BTreeMap<Excuse, String>>,
+    max_segment_bytes: Mutex<u32>,
     rng: Mutex<Rng>,
     scheduler: Arc<Scheduler>,
     lives: Mutex<Vec<Arc<Life>>>,
@@ -101,6 +102,7 @@ impl World {
             scheduler: Arc::new(Scheduler::new(rng.fork())),
             rng: Mutex::new(rng),
             excuses: Mutex::default(),
+            max_segment_bytes: Mutex::new(u32::MAX),
             lives: Mutex::default(),
             volumes: Mutex::default(),
             journal,
@@ -138,6 +140,13 @@ impl World {
             hash,
             log,
             excuses,
+        }
+    }
+
+    /// Gives 15 of 16 seeds small log segments. Most of a run's time would otherwise go to the zeros in unused ones.
+    pub fn choose_segment_size(&self, seed: u64) {
+        if !mix(seed).is_multiple_of(16) {
+            *lock(&self.max_segment_bytes) = 512 << 10;
         }
     }
 

@@ -54,6 +54,7 @@ pub struct Process {
     pub warnings: Mutex<Vec<(Duration, String)>>,
     pub(super) journal: Arc<Journal>,
     mount: Mount,
+    max_segment_bytes: u32,
     rng: Mutex<Rng>,
     scheduler: Arc<Scheduler>,
     myself: Weak<Process>,
@@ -65,6 +66,7 @@ impl Process {
         let process = Arc::new_cyclic(|myself| Process {
             name: name.to_owned(),
             mount: Mount::new(volume.clone(), life.clone()),
+            max_segment_bytes: *lock(&world.max_segment_bytes),
             life,
             warnings: Mutex::default(),
             journal: world.journal.clone(),
@@ -147,5 +149,9 @@ impl simulation::Process for Process {
 
     fn file_system(&self) -> &dyn FileSystem {
         &self.mount
+    }
+
+    fn max_segment_bytes(&self) -> u32 {
+        self.max_segment_bytes
     }
 }
