@@ -1,12 +1,15 @@
-//! Compares the hashes that members have computed of their states after the same entry. A difference means that
-//! the state machine is not deterministic, or that a member began with another state.
+//! Pairs the hashes that members have sampled after the same entries, for the node's divergence detector. A difference
+//! means that the state machine is not deterministic, or that a member began with another state.
+
+mod released;
 
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_base::{Index, NodeId};
-use quorate_raft::{Membership, quorum};
+use quorate_raft::Membership;
 
 use crate::event::Nanos;
+use crate::repair::detector::Comparison;
 
 /// How long an outvoted member waits to learn whether the others agree with each other.
 const MAX_UNDECIDED: Nanos = 10_000_000_000;
@@ -63,15 +66,15 @@ impl StateHashes {
         match self.own(index) {
             Some(own) if own == hash => {
                 self.others.remove(&peer);
+                self.differing.remove(&peer);
                 self.agreed.insert(peer, index);
             }
-            Some(_) => push(self.others.entry(peer).or_default(), (index, hash)),
-            None => {}
-        }
-        match self.own(index) {
-            Some(own) if own == hash => drop(self.differing.remove(&peer)),
-            Some(_) if self.differing.contains_key(&peer) => {}
-            Some(_) => return self.differing.insert(peer, index).is_none(),
+            Some(_) => {
+                let is_first = !self.differing.contains_key(&peer);
+                self.differing.entry(peer).or_insert(index);
+                push(self.others.entry(peer).or_default(), (index, hash));
+                return is_first;
+            }
             None if self.own.back().is_none_or(|latest| latest.0 < index) => {
                 push(self.ahead.entry(peer).or_default(), (index, hash));
             }
@@ -86,70 +89,58 @@ impl StateHashes {
         sample.map(|sample| sample.1)
     }
 
-    /// Decides what `me` has to do. Only a member that `can_repair` its state waits for further hashes.
-    pub fn standing(
+    /// The peers that differ from this member, each with the first entry at which it did.
+    #[doc(hidden)]
+    pub fn differing(&self) -> &BTreeMap<NodeId, Index> {
+        &self.differing
+    }
+
+    /// What the hashes say about the state of `me`. Agreement before the entry `since` does not count.
+    pub(crate) fn comparison<'a>(
+        &self,
+        config: &'a Membership,
+        me: NodeId,
+        since: Index,
+    ) -> Comparison<'a, impl Fn(NodeId, NodeId) -> Option<bool>> {
+        let has_mine = move |id, since| id == me || self.agreed.get(&id) >= Some(&since);
+        let are_equal = move |a, b| match ((a, self.others.get(&a)), (b, self.others.get(&b))) {
+            ((_, Some(a)), (_, Some(b))) => {
+                let pairs = a.iter().flat_map(|a| b.iter().map(move |b| (a, b)));
+                let results = pairs.filter(|(a, b)| a.0 == b.0).map(|(a, b)| a.1 == b.1);
+                results.reduce(|all, next| all && next)
+            }
+            // An earlier agreement says nothing, since this member may be the one that has diverged since.
+            ((_, Some(other)), (id, None)) | ((id, None), (_, Some(other))) => {
+                has_mine(id, other[0].0).then_some(false)
+            }
+            _ => (has_mine(a, since) && has_mine(b, since)).then_some(true),
+        };
+        Comparison {
+            config,
+            member: me,
+            rivals: self.differing.keys().copied().collect(),
+            are_equal,
+        }
+    }
+
+    /// Whether any peer has had this member's hash, from this entry on.
+    pub(crate) fn has_agreed_since(&self, since: Index) -> bool {
+        self.agreed.values().any(|at| *at >= since)
+    }
+
+    /// Ends a doubt that has lasted too long. Only a member that `can_repair` its state waits at all.
+    pub(crate) fn limit_doubt(
         &mut self,
         now: Nanos,
-        config: &Membership,
-        me: NodeId,
+        standing: Standing,
         can_repair: impl FnOnce() -> bool,
     ) -> Standing {
-        if self.outvoted_by(config).is_none() {
-            self.doubted_since = None;
-            return Standing::Plausible;
+        let since = self.doubted_since.unwrap_or(now);
+        self.doubted_since = (standing != Standing::Plausible).then_some(since);
+        match standing {
+            Standing::InDoubt if now >= since + MAX_UNDECIDED || !can_repair() => Standing::Diverged,
+            _ => standing,
         }
-        if !self.may_have_majority(config, me) {
-            return Standing::NoMajority;
-        }
-        let waits = now < *self.doubted_since.get_or_insert(now) + MAX_UNDECIDED;
-        if can_repair() && waits && !self.has_majority(config) {
-            Standing::InDoubt
-        } else {
-            Standing::Diverged
-        }
-    }
-
-    /// Who agrees with `me` (0) and who does not (1), in comparisons from the entry `since` on. `None` before the first.
-    pub(crate) fn opinions(&self, me: NodeId, since: Index) -> Option<BTreeMap<NodeId, u64>> {
-        let agreed = self.agreed.iter().filter(|(_, at)| **at >= since);
-        let mut opinions: BTreeMap<_, _> = agreed.map(|(id, _)| (*id, 0)).collect();
-        if opinions.is_empty() {
-            return None;
-        }
-        opinions.extend(self.differing.keys().map(|id| (*id, 1)).chain([(me, 0)]));
-        Some(opinions)
-    }
-
-    /// The peers that differ from this member, if the rest are no quorum. This member's state is then not the
-    /// cluster's, or the cluster has none.
-    pub fn outvoted_by(&self, config: &Membership) -> Option<&BTreeMap<NodeId, Index>> {
-        let agrees = |id| !self.differing.contains_key(&id);
-        let is_outvoted = !self.differing.is_empty() && !quorum::has_quorum(config, agrees);
-        is_outvoted.then_some(&self.differing)
-    }
-
-    /// Whether a quorum is known to have one state that is not this member's.
-    pub fn has_majority(&self, config: &Membership) -> bool {
-        self.others.values().flatten().any(|sample| {
-            let has_it = |id| self.others.get(&id).is_some_and(|other| other.contains(sample));
-            quorum::has_quorum(config, has_it)
-        })
-    }
-
-    /// Whether a quorum may have one state that is not that of `me`, which can then be repaired. A peer whose hash
-    /// has not arrived may belong to it.
-    pub fn may_have_majority(&self, config: &Membership, me: NodeId) -> bool {
-        let differ = |a: &VecDeque<(Index, u64)>, b: &VecDeque<(Index, u64)>| {
-            a.iter().any(|a| b.iter().any(|b| a.0 == b.0 && a.1 != b.1))
-        };
-        self.others.values().any(|one| {
-            let is_on_my_side = |id| id == me || self.agreed.get(&id) >= one.front().map(|first| &first.0);
-            let may_agree = |id| match self.others.get(&id) {
-                Some(other) => !differ(one, other),
-                None => !is_on_my_side(id),
-            };
-            quorum::has_quorum(config, may_agree)
-        })
     }
 }
 

@@ -1,6 +1,7 @@
 //! The step function: events in, effects out. It connects the parts of a node, each of which has its own
 //! file.
 
+mod findings;
 mod history;
 mod levels;
 mod log_repair;

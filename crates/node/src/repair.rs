@@ -3,13 +3,14 @@
 //!
 //! `target` is the damaged member's side, and `source` that of its peers. [`Ledger`] is the durable record. The
 //! snapshot travels like one from a leader, in a transfer of term 0. `audit` finds states that differ, with the same
-//! digests, and `sources` decides which of them is right.
+//! digests, and `detector` decides which of them is right.
 //!
 //! A driver enables repair with [`Boot::enable_repair`](crate::Boot::enable_repair), reports damage with
 //! [`Node::machine_damaged`](crate::Node::machine_damaged), and exchanges [`RepairOp`]s and [`RepairEvent`]s with
 //! the node.
 
 pub(crate) mod audit;
+pub(crate) mod detector;
 mod ledger;
 mod message;
 pub(crate) mod source;
@@ -27,11 +28,10 @@ use crate::outbox::Outbox;
 use crate::snapshot::incoming::Incoming;
 use crate::snapshot::outgoing::Outgoing;
 use crate::upgrade::Levels;
-pub use audit::{Absence, Audit};
+pub use audit::{Absence, Audit, Verdict};
 pub use ledger::{LEDGER, Ledger};
 pub use message::{RepairMessage, Report};
 pub(crate) use sources::Sources;
-pub use sources::Verdict;
 
 /// A peer that is silent for this many election timeouts no longer takes part in a repair.
 const SILENCE: Nanos = 5;

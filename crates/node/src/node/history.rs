@@ -1,10 +1,9 @@
 //! Connects the [history](crate::history) to the rest of a node. Without [`Node::enable_history`], none of this has
 //! any effect.
 
-use quorate_base::{DamageKind, Index, LogId, NodeId, Term};
+use quorate_base::{DamageKind, LogId, NodeId, Term};
 
 use super::Node;
-use crate::divergence::StateHashes;
 use crate::event::{Event, Nanos};
 use crate::history::tracker::Tracker;
 use crate::history::{HISTORY_LEVEL, History, Provenance, Relation};
@@ -50,46 +49,6 @@ impl Node {
         let (sources, ops) = (&self.repairs.sources, &mut self.repairs.ops);
         tracker.update(now, (&self.raft, self.config.nonce), sources, understands, ops);
         self.repairs.refuses_requests = self.repairs.is_repairing || tracker.is_suspended();
-    }
-
-    /// Confirms this member's copied state if the [sampled hashes](crate::divergence) allow that.
-    pub fn confirm_copy_by(&mut self, hashes: &StateHashes) {
-        let (me, sources) = (self.raft.id(), &self.repairs.sources);
-        let Some(tracker) = self
-            .history
-            .as_ref()
-            .filter(|it| it.is_disputed() || sources.of(me).is_some())
-        else {
-            return;
-        };
-        let since = tracker.copied_at();
-        if let Some(opinions) = hashes.opinions(me, since)
-            && sources
-                .judge(self.raft.config(), &opinions)
-                .confirmed
-                .contains(&me)
-        {
-            self.confirm_copy(since);
-        }
-    }
-
-    /// A comparison after this entry has confirmed this member's state.
-    pub(super) fn confirm_copy(&mut self, at: Index) {
-        if let Some(tracker) = self.history.as_mut().filter(|it| at >= it.copied_at()) {
-            if self.repairs.sources.of(self.raft.id()).is_some() {
-                // Either all voters have agreed, or those of two origins.
-                self.repairs.has_second_opinion = self.repairs.sources.has_two_origins(self.raft.config());
-            }
-            self.repairs.sources.set(self.raft.id(), None);
-            tracker.set_disputed(false);
-        }
-    }
-
-    /// This member's state differs from another's. Whatever replaces it must keep it.
-    pub(super) fn dispute_state(&mut self) {
-        self.history
-            .iter_mut()
-            .for_each(|tracker| tracker.set_disputed(true));
     }
 
     /// A snapshot begins to arrive. It is recorded now, so that the record is durable before the state is replaced.

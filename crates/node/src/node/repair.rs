@@ -10,6 +10,7 @@ use crate::displaced::{Displaced, Disposal, may_delete};
 use crate::event::{Failure, MachineOp, Nanos, Reason, SnapshotOp, StageOp, StreamId};
 use crate::history::HISTORY_LEVEL;
 use crate::repair::audit::{self, Round};
+use crate::repair::detector::Finding;
 use crate::repair::source::Offers;
 use crate::repair::target::{Target, announce};
 use crate::repair::{
@@ -25,7 +26,7 @@ pub(super) const UNDER_REPAIR: Failure = Failure::NotDone(Reason::Busy);
 pub(super) struct Repairs {
     /// `None` if the driver does not repair its state machine. It may still be a source for others.
     target: Option<Box<Target>>,
-    offers: Offers,
+    pub offers: Offers,
     /// The comparison that this member has begun, and the number of all so far.
     audit: Option<Round>,
     audits: u64,
@@ -184,7 +185,7 @@ impl Node {
                     self.full_disk.snapshot_fitted();
                     self.resume_machine(at);
                     if self.with_target(|target, _| target.is_independent()) {
-                        self.confirm_copy(at.index);
+                        self.record_finding(Finding::Confirmed, at.index);
                     }
                 }
             }
@@ -236,23 +237,9 @@ impl Node {
                     audit.report(self.now, from, round, report);
                 }
             }
-            // A result counts only for the state that was reported, whose view a repair would have closed.
-            RepairMessage::Confirmed(round) => {
-                if let Some(at) = self.repairs.offers.reported(from, round) {
-                    self.confirm_copy(at);
-                }
-            }
-            RepairMessage::Outvoted(round) | RepairMessage::Disputed(round) => {
-                let Some(at) = self.repairs.offers.reported(from, round) else {
-                    return;
-                };
-                self.dispute_state();
-                if message == RepairMessage::Outvoted(round) && self.can_repair() {
-                    let why = format!("its state after entry {at} differs from that of a majority");
-                    let damage = Damage::new(DamageKind::Diverged, why);
-                    self.repairs.ops.push(RepairOp::Outvoted(damage));
-                }
-            }
+            RepairMessage::Confirmed(round) => self.on_audited(from, round, Finding::Confirmed),
+            RepairMessage::Disputed(round) => self.on_audited(from, round, Finding::Disputed),
+            RepairMessage::Outvoted(round) => self.on_audited(from, round, Finding::Outvoted),
             _ => {}
         }
         let (is_healthy, me) = (!self.repairs.is_repairing, self.raft.id());

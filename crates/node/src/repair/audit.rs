@@ -1,12 +1,14 @@
 //! Compares the states of all members. The leader names an entry, every member reports its digest after that entry
-//! as it would for a repair, and the member that asked tells each one the result.
+//! as it would for a repair, and the member that asked tells each one the [detector](super::detector)'s finding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{LogId, NodeId};
 use quorate_marks::reached;
+use quorate_raft::Membership;
 
-use super::{Context, RepairMessage, RepairOp, Report, SILENCE, Verdict};
+use super::detector::{Comparison, Finding};
+use super::{Context, RepairMessage, RepairOp, Report, SILENCE, Sources};
 use crate::event::Nanos;
 use crate::history::HISTORY_LEVEL;
 
@@ -31,6 +33,18 @@ pub enum Absence {
     Unsupported,
 }
 
+/// What the digests of a comparison show.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// All states that were compared are equal.
+    Consistent,
+    /// These members differ from a majority of independent copies.
+    Outliers(BTreeSet<NodeId>),
+    /// The states differ, and there is no such majority. Nothing may be repaired.
+    Undecided,
+}
+
 /// The result of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -45,6 +59,46 @@ pub struct Audit {
     pub verdict: Verdict,
     /// The members that agree with a majority, which includes another origin than theirs or else all voters.
     pub confirmed: BTreeSet<NodeId>,
+}
+
+/// The finding for each member that has a digest, and their summary.
+pub(super) struct Judgment {
+    findings: BTreeMap<NodeId, Finding>,
+    pub verdict: Verdict,
+    pub confirmed: BTreeSet<NodeId>,
+}
+
+impl Judgment {
+    pub(super) fn of(sources: &Sources, config: &Membership, digests: &BTreeMap<NodeId, u64>) -> Judgment {
+        let compare = |member| Comparison {
+            config,
+            member,
+            rivals: Vec::from_iter(
+                digests
+                    .keys()
+                    .copied()
+                    .filter(|id| digests[id] != digests[&member]),
+            ),
+            are_equal: |a, b| Some(digests.get(&a)? == digests.get(&b)?),
+        };
+        let findings = BTreeMap::from_iter(digests.keys().map(|&id| (id, compare(id).finding(sources))));
+        let all = |finding| BTreeSet::from_iter(digests.keys().copied().filter(|id| findings[id] == finding));
+        let (confirmed, outliers) = (all(Finding::Confirmed), all(Finding::Outvoted));
+        let verdict = if !outliers.is_empty() {
+            reached!("node.audit.outvotes");
+            Verdict::Outliers(outliers)
+        } else if all(Finding::Disputed).is_empty() {
+            Verdict::Consistent
+        } else {
+            reached!("node.repair.undecided");
+            Verdict::Undecided
+        };
+        Judgment {
+            findings,
+            verdict,
+            confirmed,
+        }
+    }
 }
 
 /// A comparison in progress.
@@ -157,15 +211,13 @@ impl Round {
             };
             missing.insert(id, absence);
         }
-        let judgment = cx.sources.judge(cx.raft.config(), &digests);
+        let judgment = Judgment::of(cx.sources, cx.raft.config(), &digests);
         for &id in self.reports.keys() {
-            if judgment.confirmed.contains(&id) {
-                cx.send(id, RepairMessage::Confirmed(self.number));
-            } else if matches!(&judgment.verdict, Verdict::Outliers(outliers) if outliers.contains(&id)) {
-                reached!("node.audit.outvotes");
-                cx.send(id, RepairMessage::Outvoted(self.number));
-            } else if judgment.verdict == Verdict::Undecided && digests.contains_key(&id) {
-                cx.send(id, RepairMessage::Disputed(self.number));
+            match judgment.findings.get(&id) {
+                Some(Finding::Confirmed) => cx.send(id, RepairMessage::Confirmed(self.number)),
+                Some(Finding::Disputed) => cx.send(id, RepairMessage::Disputed(self.number)),
+                Some(Finding::Outvoted) => cx.send(id, RepairMessage::Outvoted(self.number)),
+                Some(Finding::Agreed) | None => {}
             }
             cx.send(id, RepairMessage::Release(self.number));
         }

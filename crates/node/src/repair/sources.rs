@@ -1,32 +1,11 @@
-//! Decides which state is right when members differ. Only independent copies outvote a member: a state that came from
-//! a snapshot is the same opinion as its source, until a comparison has confirmed it. A member whose digest is not
-//! known has no opinion.
+//! Tracks where the members' states come from. Only independent copies outvote a member: a state that came from a
+//! snapshot is the same opinion as its source, until a comparison has confirmed it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::NodeId;
-use quorate_marks::reached;
 use quorate_raft::Membership;
 use quorate_raft::quorum::has_quorum;
-
-/// The result of a comparison.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Verdict {
-    /// All states that were compared are equal.
-    Consistent,
-    /// These members differ from a majority of independent copies.
-    Outliers(BTreeSet<NodeId>),
-    /// The states differ, and there is no such majority. Nothing may be repaired.
-    Undecided,
-}
-
-/// A [`Verdict`], and the members whose states count as independent from now on.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Judgment {
-    pub verdict: Verdict,
-    pub confirmed: BTreeSet<NodeId>,
-}
 
 /// The members whose states are unconfirmed copies, each with the member that first had that state. The source 0
 /// means that it is not known.
@@ -66,9 +45,9 @@ impl Sources {
         by_origin.into_values().collect()
     }
 
-    /// Whether the voters have more than one opinion to give.
-    pub(crate) fn has_two_origins(&self, config: &Membership) -> bool {
-        self.representatives(config, |_| true).len() > 1
+    /// Whether the voters that agree have more than one opinion to give.
+    pub(crate) fn has_two_origins(&self, config: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
+        self.representatives(config, agrees).len() > 1
     }
 
     /// Whether the voters that agree are a quorum even if each origin counts once.
@@ -76,44 +55,12 @@ impl Sources {
         let representatives = self.representatives(config, agrees);
         has_quorum(config, |id| representatives.contains(&id))
     }
-
-    /// Compares digests that members have computed after the same entry.
-    pub(crate) fn judge(&self, config: &Membership, digests: &BTreeMap<NodeId, u64>) -> Judgment {
-        let has = |digest: u64| move |id| digests.get(&id) == Some(&digest);
-        let distinct: BTreeSet<u64> = digests.values().copied().collect();
-        let is_unanimous = distinct.len() == 1;
-        let wins = |digest: &u64| is_unanimous || self.is_independent_quorum(config, has(*digest));
-        let Some(right) = distinct.into_iter().find(wins) else {
-            reached!("node.repair.undecided");
-            return Judgment {
-                verdict: Verdict::Undecided,
-                confirmed: BTreeSet::new(),
-            };
-        };
-        let (mut confirmed, outliers): (BTreeSet<_>, BTreeSet<_>) =
-            digests.keys().partition(|id| has(right)(**id));
-        // Copies that agree only with their source prove nothing, while a voter that may differ is missing.
-        let has_second_origin = self.representatives(config, has(right)).len() > 1;
-        let has_all_voters = config.voters.union(&config.outgoing).all(|id| has(right)(*id));
-        if !(has_all_voters || has_second_origin && has_quorum(config, has(right))) {
-            confirmed.clear();
-        }
-        assert!(
-            outliers.is_empty() || has_quorum(config, |id| confirmed.contains(&id)),
-            "only a confirmed quorum outvotes a member"
-        );
-        let verdict = if outliers.is_empty() {
-            Verdict::Consistent
-        } else {
-            Verdict::Outliers(outliers)
-        };
-        Judgment { verdict, confirmed }
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::repair::audit::{Judgment, Verdict};
 
     fn ids<const N: usize>(ids: [u64; N]) -> BTreeSet<NodeId> {
         ids.map(NodeId).into()
@@ -129,7 +76,7 @@ mod tests {
             .iter()
             .map(|(id, digest)| (NodeId(*id), *digest))
             .collect();
-        let judgment = sources.judge(&Membership::of((1..=voters).map(NodeId)), &digests);
+        let judgment = Judgment::of(&sources, &Membership::of((1..=voters).map(NodeId)), &digests);
         (judgment.verdict, judgment.confirmed)
     }
 
@@ -205,7 +152,7 @@ mod tests {
                 (ids & &config.voters).len() > 1 && (ids & &config.outgoing).len() > 1
             };
             let (confirmed, others) = if wins(&two) { (two, one) } else { (one, two) };
-            let judgment = Sources::default().judge(&config, &digests);
+            let judgment = Judgment::of(&Sources::default(), &config, &digests);
             if wins(&confirmed) {
                 assert_eq!(judgment.confirmed, confirmed, "{digests:?}");
                 assert!(

@@ -152,30 +152,21 @@ impl<S: StateMachine> Driver<S> {
 
     /// If this member's state cannot be that of a majority, repairs it, or fails if there is no majority either.
     pub(super) fn check_agreement(&mut self, now: Nanos) -> Result<(), Fatal> {
-        self.node.confirm_copy_by(&self.hashes);
-        let raft = self.node.raft();
-
-        let standing = self
-            .hashes
-            .standing(now, raft.config(), raft.id(), || self.node.can_repair());
-        let Some(differing) = self
-            .hashes
-            .outvoted_by(raft.config())
-            .filter(|_| standing != Standing::InDoubt)
-        else {
+        let standing = self.node.judge_samples(now, &mut self.hashes);
+        if matches!(standing, Standing::Plausible | Standing::InDoubt) {
             let is_in_doubt = standing == Standing::InDoubt;
             if std::mem::replace(&mut self.repairing.is_in_doubt, is_in_doubt) != is_in_doubt {
                 self.update_refusal();
             }
             return Ok(());
-        };
+        }
         let describe = |(id, index): (&NodeId, &Index)| {
             format!(
                 "member {:x} after entry {index}",
                 self.attachment.public_id(*id).0
             )
         };
-        let others: Vec<String> = differing.iter().map(describe).collect();
+        let others: Vec<String> = self.hashes.differing().iter().map(describe).collect();
         let why = format!(
             "the state of member {:x} has diverged: its hash differs from that of {}. Either `apply` is not \
              deterministic, or the members began with different states",

@@ -1,0 +1,71 @@
+//! Acts on what the [detector](crate::repair::detector) finds about this member's state, in an audit or in samples.
+
+use quorate_base::{Damage, DamageKind, Index, NodeId};
+
+use super::Node;
+use crate::divergence::{Standing, StateHashes};
+use crate::event::Nanos;
+use crate::repair::RepairOp;
+use crate::repair::detector::Finding;
+
+impl Node {
+    /// Another member's audit, or this one's, has ended.
+    pub(super) fn on_audited(&mut self, from: NodeId, round: u64, finding: Finding) {
+        // A result counts only for the state that was reported, whose view a repair would have closed.
+        let Some(at) = self.repairs.offers.reported(from, round) else {
+            return;
+        };
+        self.record_finding(finding, at);
+        if finding == Finding::Outvoted && self.can_repair() {
+            let why = format!("its state after entry {at} differs from that of a majority");
+            let damage = Damage::new(DamageKind::Diverged, why);
+            self.repairs.ops.push(RepairOp::Outvoted(damage));
+        }
+    }
+
+    /// Judges this member's state by the sampled hashes. The driver treats [`Standing::Diverged`] as damage.
+    #[doc(hidden)]
+    pub fn judge_samples(&mut self, now: Nanos, hashes: &mut StateHashes) -> Standing {
+        self.confirm_copy_by(hashes);
+        let standing = hashes
+            .comparison(self.raft.config(), self.raft.id(), Index::ZERO)
+            .standing(&self.repairs.sources);
+        hashes.limit_doubt(now, standing, || self.can_repair())
+    }
+
+    /// Confirms this member's copied state if the [sampled hashes](crate::divergence) allow that.
+    pub fn confirm_copy_by(&mut self, hashes: &StateHashes) {
+        let Some(tracker) = &self.history else { return };
+        let (me, sources) = (self.raft.id(), &self.repairs.sources);
+        let since = tracker.copied_at();
+        if (tracker.is_disputed() || sources.of(me).is_some())
+            && hashes.has_agreed_since(since)
+            && hashes.comparison(self.raft.config(), me, since).finding(sources) == Finding::Confirmed
+        {
+            self.record_finding(Finding::Confirmed, since);
+        }
+    }
+
+    /// Records what a comparison after the entry `at` has shown. That decides what becomes of a replaced state.
+    pub(super) fn record_finding(&mut self, finding: Finding, at: Index) {
+        let Some(tracker) = &mut self.history else { return };
+        let (me, sources) = (self.raft.id(), &mut self.repairs.sources);
+        match finding {
+            Finding::Confirmed if at >= tracker.copied_at() => {
+                if sources.of(me).is_some() {
+                    // Either all voters have agreed, or those of two origins.
+                    self.repairs.has_second_opinion = sources.has_two_origins(self.raft.config(), |_| true);
+                }
+                sources.set(me, None);
+                tracker.set_disputed(false);
+            }
+            Finding::Confirmed | Finding::Agreed => {}
+            Finding::Disputed | Finding::Outvoted => tracker.set_disputed(true),
+        }
+    }
+
+    /// This member's state differs from another's. Whatever replaces it must keep it.
+    pub(super) fn dispute_state(&mut self) {
+        self.record_finding(Finding::Disputed, Index::ZERO);
+    }
+}
