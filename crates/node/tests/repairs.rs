@@ -2,6 +2,7 @@
 
 mod audit;
 mod limit;
+mod samples;
 mod script;
 mod source;
 mod stopped;

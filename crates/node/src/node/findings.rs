@@ -30,6 +30,10 @@ impl Node {
         let standing = hashes
             .comparison(self.raft.config(), self.raft.id(), Index::ZERO)
             .standing(&self.repairs.sources);
+        // A healthy member also sees a difference before the hashes that confirm it. That is not recorded.
+        if standing != Standing::Plausible {
+            self.dispute_state();
+        }
         hashes.limit_doubt(now, standing, || self.can_repair())
     }
 
@@ -37,7 +41,7 @@ impl Node {
     pub fn confirm_copy_by(&mut self, hashes: &StateHashes) {
         let Some(tracker) = &self.history else { return };
         let (me, sources) = (self.raft.id(), &self.repairs.sources);
-        let since = tracker.copied_at();
+        let since = tracker.copied_at().max(self.repairs.disputed_at);
         if (tracker.is_disputed() || sources.of(me).is_some())
             && hashes.has_agreed_since(since)
             && hashes.comparison(self.raft.config(), me, since).finding(sources) == Finding::Confirmed
@@ -60,7 +64,10 @@ impl Node {
                 tracker.set_disputed(false);
             }
             Finding::Confirmed | Finding::Agreed => {}
-            Finding::Disputed | Finding::Outvoted => tracker.set_disputed(true),
+            Finding::Disputed | Finding::Outvoted => {
+                self.repairs.disputed_at = self.repairs.disputed_at.max(at);
+                tracker.set_disputed(true);
+            }
         }
     }
 

@@ -34,6 +34,8 @@ pub(super) struct Repairs {
     /// An independent copy took part in confirming the last state that this member has copied. A later comparison cannot
     /// make up for that: once all voters have agreed, their copies of one state count as independent.
     pub has_second_opinion: bool,
+    /// The last entry after which an audit has disputed this member's state. Earlier samples cannot confirm it.
+    pub disputed_at: Index,
     pub ops: Vec<RepairOp>,
     /// One of many groups does not learn its peers' feature levels. An older peer skips a report that it does not know.
     pub is_hosted: bool,
