@@ -57,10 +57,9 @@ fn roles(name: &str) -> &'static [Role] {
         "LOCK" => &[Server, Early],
         "identity" => &[Server, Bookkeeping, Evidence, Essential, Restored],
         "identity.new" | "boots" | "boots.new" => &[Server, Bookkeeping, Early, Restored],
-        "peers" => &[Server, Bookkeeping, Evidence],
-        "peers.new" | "whereabouts" | "whereabouts.new" => &[Server, Bookkeeping],
-        "refused" | "refused.new" | "repairs" | "repairs.new" => &[Server, Bookkeeping],
-        "quorate-history" | "quorate-history.new" => &[Server, Bookkeeping],
+        "peers" | "whereabouts" | "quorate-history" | "refused.new" => &[Server, Bookkeeping, Evidence],
+        "peers.new" | "whereabouts.new" | "quorate-history.new" => &[Server, Bookkeeping],
+        "refused" | "repairs" | "repairs.new" => &[Server, Bookkeeping],
         "quorate-recovering" | "recovered-from" | "recovered-from.new" => &[Server],
         "quorate-salvaging" | "incoming-snapshot" => &[Server],
 
