@@ -80,9 +80,13 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
             }
             _ => ("See `quorate alarm list`.".into(), Vec::new()),
         };
+        let effect = match alarm.as_str() {
+            "CORRUPT" => "writes are rejected, and so are reads at a member whose store is disputed",
+            _ => "puts are rejected",
+        };
         check.advise(
             Critical,
-            format!("The {alarm} alarm is active, so puts are rejected."),
+            format!("The {alarm} alarm is active, so {effect}."),
             fix,
             remedies,
         );
