@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{NodeId, Term};
 
+use crate::Remedy;
 use crate::config::Config;
 use crate::group::events::{ElectionCause, EventKind, StepDownCause, TransferReason, WitnessEvent};
 use crate::group::membership::{Member, Membership};
@@ -209,19 +210,25 @@ impl Describer<'_> {
     }
 }
 
-fn repair_obstacle(obstacle: RepairObstacle) -> &'static str {
-    match obstacle {
+/// The obstacle, and a sentence for each of its remedies.
+fn repair_obstacle(obstacle: RepairObstacle) -> String {
+    let mut sentences = vec![match obstacle {
         RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
-        RepairObstacle::NoIntactMajority => {
-            "too few of the other voters have an intact state: recover from an intact member, preferably a \
-             voter; writes that it lacks are lost. If no member is intact, restore a backup"
-        }
+        RepairObstacle::NoIntactMajority => "too few of the other voters have an intact state",
         RepairObstacle::NoSpace => "its disk is full",
-        _ => {
-            "the other voters that are reachable, healthy and upgraded are no majority; start or add one. Only \
-             if none can catch up, recover from an intact member or restore a backup"
+        _ => "the other voters that are reachable, healthy and upgraded are no majority",
+    }];
+    sentences.extend(Remedy::for_repair(obstacle).iter().map(|remedy| match remedy {
+        Remedy::Start => "Start or add one",
+        Remedy::FreeSpace => "Free some space",
+        Remedy::RecoverOffline => "Only if none can catch up, recover from an intact member",
+        Remedy::ChooseStore => {
+            "Recover from an intact member, preferably a voter; writes that it lacks are lost"
         }
-    }
+        Remedy::RestoreBackup => "If no member is intact, restore a backup",
+        other => unreachable!("no obstacle has the remedy {other:?}"),
+    }));
+    sentences.join(". ")
 }
 
 fn transfer(reason: TransferReason) -> &'static str {
