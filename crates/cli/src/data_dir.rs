@@ -27,6 +27,7 @@ use crate::output::shell_word;
 use crate::settings::Settings;
 
 pub use default::{Elsewhere, find_elsewhere};
+pub use foreign::has_remains;
 pub use layout::Layout;
 pub use owner::reconcile;
 pub use permissions::restrict_permissions;
@@ -40,7 +41,7 @@ pub enum DataDirError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error(transparent)]
+    #[error("{}", crate::serve::wording().advise_on(.0).message)]
     Node(#[from] StartError),
     #[error("the data directory {} is in use by another process", .0.display())]
     InUse(PathBuf),
@@ -84,13 +85,6 @@ pub enum DataDirError {
     Etcd { dir: PathBuf, how: String },
     #[error("the data directory {} contains the data of several etcd members; specify one of {names}", dir.display())]
     SeveralEtcds { dir: PathBuf, names: String },
-    #[error(
-        "the data directory {} contains member data, but its 'identity' file is missing; restore \
-         that file, or replace the member (quorate member replace) and start the new one with an \
-         empty --data-dir. If it is the only member, run `quorate salvage`",
-        .0.display()
-    )]
-    NoIdentity(PathBuf),
     #[error(
         "the data directory {} contains unrelated files ({names}); use a dedicated directory, for \
          example --data-dir {}",
@@ -177,7 +171,7 @@ pub fn prepare(mut layout: Layout, values: &Values, settings: &Settings) -> Resu
         })?;
     }
     if matches!(layout, Layout::Empty | Layout::Etcd) {
-        foreign::check_new(layout, values, settings)?;
+        return foreign::node_dir(layout, values, settings);
     }
     layout.node_dir(dir, values.program)
 }

@@ -7,6 +7,7 @@ use std::path::Path;
 
 use quorate::StartError;
 use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
+use quorate::rejoin::Cause;
 use quorate_server::backup::{Bump, recover_and_bump};
 
 use crate::admin::doctor::paragraph;
@@ -89,20 +90,34 @@ fn failed(dir: &Path, error: &RecoverError) -> Failure {
     Failure::refused(format!("recover: {}: {}", dir.display(), explain(error)))
 }
 
+/// Adds the remedies for damage.
 fn explain(error: &RecoverError) -> String {
+    const SALVAGE: &str = "keep what is intact with `quorate salvage`";
     match error {
         RecoverError::Open(StartError::Log(error)) if error.is_corruption() => {
-            format!("{error}. Recover from another survivor, or keep what is intact with `quorate salvage`")
+            format!("{error}. Recover from another survivor, or {SALVAGE}")
+        }
+        RecoverError::Open(StartError::Identity { .. }) => {
+            format!("{error}. Recover from another survivor, or {SALVAGE}")
+        }
+        RecoverError::Open(error) if error.advice().cause == Cause::DamagedState => {
+            format!("{error}. If there is none, restore a backup, or {SALVAGE}")
         }
         _ => error.to_string(),
     }
 }
 
 fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> String {
-    let others = if keeps_members {
-        "Keep the other members stopped until it runs."
+    let (result, others) = if keeps_members {
+        (
+            "a cluster with a new cluster ID from this data. This member is\nits only voter until the others have rejoined.",
+            "Keep the other members stopped until it runs.",
+        )
     } else {
-        "Never restart another member with its old data."
+        (
+            "a single-member cluster with a new cluster ID from this data.",
+            "Never restart another member with its old data.",
+        )
     };
     // Scripts read the cluster ID from this line, so it is never wrapped.
     let mut text = format!(
@@ -159,7 +174,7 @@ fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> S
     );
     format!(
         "{text}\n\
-         Recovery creates a single-member cluster with a new cluster ID from this data.\n\
+         Recovery creates {result}\n\
          Continue only if a majority of the members is permanently lost. If several\n\
          members survive, use the one whose last log entry has the highest term and,\n\
          among those, the highest index. {others}\n\

@@ -13,6 +13,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate::rejoin::Cause;
 use quorate::{Handle, Joined, Membership, Owner, StartError, Transport};
 use quorate_server::{
     API_VERSION, Address, ConsulPort, Hooks, KvMachine, Member, Port, ServerConfig, ServerOptions, Serves,
@@ -27,6 +28,7 @@ use crate::settings::Settings;
 use crate::{data_dir, logging, notify, output, recover};
 pub use network::bind;
 use network::{certificates, transport};
+pub use rejoin::wording;
 use shutdown::{Signals, closed_stdin, shutdown_requested};
 
 /// What `quorate version` and `--version` print.
@@ -105,11 +107,13 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     let mut settings = settings_of(&values, false)?;
     let mut problems = Vec::new();
     if !is_unfinished {
-        problems.extend(
-            data_dir::prepare(layout, &values, &settings)
-                .map_err(Failure::from)
-                .err(),
-        );
+        let prepared = data_dir::prepare(layout, &values, &settings).and_then(|node_dir| {
+            if data_dir::has_remains(&node_dir) {
+                return Err(DataDirError::Occupied(node_dir));
+            }
+            Ok(())
+        });
+        problems.extend(prepared.map_err(Failure::from).err());
     }
     settings.data_dir = node_dir;
     if settings.joins {
@@ -213,16 +217,11 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     let joins = values.get("initial-cluster-state") == "existing";
     let policy = rejoin::policy(values)?;
     let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
-    // The supervisor finds a loss again, and names its remedies. These two need the identity before that.
-    let needs_identity =
-        values.is_true("force-new-cluster") || (layout == Layout::Flat && values.program == Program::Etcd);
-    let is_loss = |error: &StartError| {
-        (values.rejoins() || !needs_identity)
-            && (matches!(error, StartError::Identity { .. }) || error.is_unreadable())
-    };
-    let returns = match has_membership(layout, values) {
-        Err(DataDirError::Node(error)) if is_loss(&error) => true,
-        returns => returns?,
+    // The identity only completes the settings here. The supervisor judges the files, and names the remedies.
+    let is_loss = |error: &StartError| error.advice().cause == Cause::Damaged;
+    let (returns, is_damaged) = match has_membership(layout, values) {
+        Err(DataDirError::Node(error)) if is_loss(&error) => (true, true),
+        returns => (returns?, false),
     };
     let mut settings = settings_of(values, returns)?;
     // Earlier releases cannot use a directory after its move to `member`, so a start that is bound to fail
@@ -231,7 +230,11 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     if layout == Layout::Flat && values.program == Program::Etcd && listeners.is_empty() {
         unavailable_addresses(&settings).next().map_or(Ok(()), Err)?;
     }
-    let node_dir = data_dir::prepare(layout, values, &settings)?;
+    let node_dir = if is_damaged && !values.rejoins() {
+        layout.node_dir(&settings.data_dir, values.program)?
+    } else {
+        data_dir::prepare(layout, values, &settings)?
+    };
     let owner = match quorate::owner(&node_dir) {
         Err(error) if is_loss(&error) => None,
         owner => owner.map_err(DataDirError::Node)?,

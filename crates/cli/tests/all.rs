@@ -27,6 +27,7 @@ mod judge;
 mod kept_data;
 mod leadership;
 mod lease_checkpoints;
+mod lost_files;
 mod membership;
 mod memory;
 mod migrate;

@@ -333,7 +333,7 @@ async fn a_running_survivor_joins_a_cluster_that_was_recovered_offline() {
         format!("{former:x}"),
     );
     cluster.servers[1].explain("rejoin");
-    common::quorate_ok(&[
+    let shown = common::quorate_ok(&[
         "recover",
         "--data-dir",
         &dir,
@@ -341,6 +341,7 @@ async fn a_running_survivor_joins_a_cluster_that_was_recovered_offline() {
         &former,
         "--keep-members",
     ]);
+    assert!(!shown.contains("single-member"), "{shown}");
     cluster.servers[0].start();
     rejoined(&mut cluster.servers[1], id, "k").await;
 }
@@ -427,6 +428,7 @@ async fn a_wiped_founder_says_why_it_serves_nothing_and_its_remedy_works() {
             .then_some(())
     })
     .await;
+    logs(&founder, "move it away, and start it with --auto-rejoin").await;
     let get = [
         "get",
         "k",

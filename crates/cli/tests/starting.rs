@@ -61,7 +61,7 @@ async fn a_server_does_not_start_among_somebody_elses_files() {
         ),
         (&[".bashrc", "snap/firefox"], &["(.bashrc, snap)", "quorate.data"]),
         (
-            &["wal-0000000000000001", "boots"],
+            &["wal-0000000000000001", "boots", "LOCK"],
             &["'identity' file is missing", "member replace"],
         ),
     ] {

@@ -11,9 +11,10 @@ use crate::etcd_dir;
 use crate::flags::{Program, Values};
 use crate::settings::Settings;
 
-/// Checks the directory of a server that has no data. Files that this server writes to (`--log-outputs`, or
-/// redirected standard output and standard error) do not count.
-pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result<(), DataDirError> {
+/// Returns the directory for the node's files, if there is no `identity` to show it: the one with the remains of a member,
+/// which the supervisor judges, or else a new one. Files that this server writes to (`--log-outputs`, or redirected standard
+/// output and standard error) do not count.
+pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<PathBuf, DataDirError> {
     let dir = &settings.data_dir;
     let unreadable = || DataDirError::io("read the data directory", dir);
     let etcds = |found: &Path| DataDirError::Etcd {
@@ -32,15 +33,15 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
     let own = logs.chain(["/dev/stdout", "/dev/stderr"]);
     let own: Vec<_> = own.map(|path| real(Path::new(path.trim()))).collect();
     found.retain(|path| real(path).is_none() || !own.contains(&real(path)));
-    // The member has lost its identity, and perhaps more. It never bootstraps a cluster on such a directory.
     let node_dir = layout.node_dir(dir, values.program)?;
-    let is_remnant = |path: &PathBuf| {
-        let name = path.strip_prefix(&node_dir).ok().and_then(Path::to_str);
-        path.is_file()
-            && name.is_some_and(|name| Role::Server.includes(name) && Role::Evidence.includes(name))
-    };
-    if found.is_empty() || (values.rejoins() && found.iter().any(is_remnant)) {
-        return Ok(());
+    if let Some(remains) = [&node_dir, &dir.join(MEMBER).join(NODE)]
+        .into_iter()
+        .find(|it| has_remains(it))
+    {
+        return Ok(remains.clone());
+    }
+    if found.is_empty() {
+        return Ok(node_dir);
     }
     let as_etcd = values.program == Program::Etcd;
     let mut below = etcd_dir::below(dir).map_err(unreadable())?;
@@ -56,12 +57,9 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
             return Err(DataDirError::SeveralEtcds { dir, names });
         }
     }
-    let is_node_data = |path: &&PathBuf| {
-        let name = path.file_name().and_then(|name| name.to_str());
-        path.is_file() && name.is_some_and(|name| name == "store" || is_segment(name))
-    };
-    if let Some(parent) = found.iter().find(is_node_data).and_then(|file| file.parent()) {
-        return Err(DataDirError::NoIdentity(parent.to_owned()));
+    // Under etcd's name, a launcher may keep files at the top level, so only a log or a store counts there.
+    if has_file(dir, |name| name == "store" || is_segment(name)) {
+        return Ok(dir.clone());
     }
     if as_etcd {
         check_path(dir, &found, settings.joins)?;
@@ -74,7 +72,7 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
                 files = first_few(dir, &beside),
                 "the data directory contains other files but no member data; starting as a new member"
             );
-            return Ok(());
+            return Ok(node_dir);
         }
         found = inside;
     }
@@ -82,6 +80,20 @@ pub fn check_new(layout: Layout, values: &Values, settings: &Settings) -> Result
         dir: dir.clone(),
         names: first_few(dir, &found),
     })
+}
+
+/// Whether `dir` has no `identity`, but a file which shows that a member has run there.
+pub fn has_remains(dir: &Path) -> bool {
+    !dir.join(IDENTITY).exists()
+        && has_file(dir, |name| {
+            Role::Server.includes(name) && Role::Evidence.includes(name)
+        })
+}
+
+/// [`entries`] reports a directory that cannot be read.
+fn has_file(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> bool {
+    let mut entries = dir.read_dir().into_iter().flatten().flatten();
+    entries.any(|entry| entry.file_name().to_str().is_some_and(&is_wanted) && entry.path().is_file())
 }
 
 /// Refuses a new member inside the data directory of another. A restore to the mount point of a volume leads to

@@ -33,7 +33,8 @@ pub(super) fn policy(values: &Values) -> Result<Rejoin, Failure> {
     }
 }
 
-fn wording() -> Wording {
+/// The server's flags and commands, for the library's advice.
+pub fn wording() -> Wording {
     let mut wording = Wording::default();
     (wording.rejoin, wording.request) = ("--auto-rejoin", "--recover-from");
     wording.recover_from = |name, cluster| {
@@ -48,6 +49,7 @@ fn wording() -> Wording {
             shell_word(&urls)
         )
     };
+    wording.replace = " (`quorate member replace`)";
     wording.compare = " (`quorate diff`)";
     wording.recover = " (`quorate recover --keep-members`)";
     wording.salvage = " (`quorate salvage`)";

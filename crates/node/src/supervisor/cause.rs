@@ -30,6 +30,8 @@ pub enum Cause {
     Removed,
     /// Another cluster was recovered from its cluster, and runs at a member's address.
     Superseded,
+    /// It has bootstrapped alone, but another cluster with the same ID lists its address.
+    Suspended,
     /// Its directory belongs to another member or cluster than its settings name.
     WrongDirectory,
     /// Its release is too old for the cluster.
@@ -85,19 +87,22 @@ impl Cause {
             Cause::Rejected => vec![Rejoin, AddAgain, StopClone, RecoverOffline],
             Cause::FilesLost => vec![CheckVolumes, Rejoin, AddAgain, RestoreBackup],
             Cause::Contradicted => vec![MoveAway, RecoverOffline],
-            Cause::Diverged | Cause::NotReplaced => vec![Rejoin, AddAgain],
+            Cause::Diverged => vec![Rejoin, AddAgain],
+            Cause::NotReplaced => vec![CheckSettings, Rejoin, AddAgain],
             Cause::Superseded => vec![Rejoin, AddAgain, RecoverOffline],
             Cause::Removed | Cause::Denied(Denial::Limit) => vec![AddAgain],
-            Cause::WrongDirectory => vec![CheckVolumes, MoveAway],
+            Cause::Suspended => vec![CheckVolumes, MoveAway],
+            Cause::WrongDirectory => vec![CheckVolumes, CheckSettings, MoveAway],
             Cause::Outdated | Cause::Denied(Denial::Features) => vec![Upgrade],
             Cause::Storage => vec![FreeSpace],
             Cause::Failed | Cause::Denied(Denial::Busy) => vec![],
-            Cause::Unconfirmed(_) | Cause::Denied(Denial::WouldLoseQuorum) => vec![Start, CheckAddresses],
+            Cause::Unconfirmed(_) => vec![Start, CheckAddresses, CheckSettings],
+            Cause::Denied(Denial::WouldLoseQuorum) => vec![Start, CheckAddresses],
             Cause::SettingsDiffer => vec![CheckAddresses, CheckSettings],
             Cause::Unreachable => vec![Start, Rejoin],
             Cause::NoLeader => vec![CheckAddresses, StopClone],
             Cause::NoQuorum(Outage { survivor: None, .. }) => {
-                vec![Start, CheckAddresses, CheckVolumes, RestoreBackup]
+                vec![Start, CheckAddresses, CheckVolumes, CheckSettings, RestoreBackup]
             }
             Cause::NoQuorum(Outage {
                 survivor: Some((name, cluster)),
@@ -106,11 +111,17 @@ impl Cause {
                 let first = if *is_permanent { CheckVolumes } else { Start };
                 vec![first, recover_from(name, cluster), RecoverOffline]
             }
-            Cause::Denied(Denial::NotMember) => vec![CheckAddresses, AddAgain],
+            Cause::Denied(Denial::NotMember) => vec![CheckAddresses, CheckSettings, AddAgain],
             Cause::Denied(Denial::Ambiguous | Denial::Certificate) => vec![CheckSettings],
             Cause::Denied(Denial::Unconfirmed) => vec![CheckAddresses],
             Cause::Denied(Denial::Connected) => vec![StopClone],
-            Cause::OtherHistory(_) => vec![CheckAddresses, CheckVolumes, MoveAway, RecoverOffline],
+            Cause::OtherHistory(_) => vec![
+                CheckAddresses,
+                CheckVolumes,
+                CheckSettings,
+                MoveAway,
+                RecoverOffline,
+            ],
             Cause::NotListed => vec![CheckAddresses, MoveAway],
             Cause::AwaitsSource => vec![Start, CheckAddresses, RecoverOffline, RestoreBackup],
             Cause::Unrecoverable => vec![RecoverOffline, RestoreBackup],

@@ -27,7 +27,6 @@ use crate::error::StartError;
 pub(crate) const NAME: &str = "identity";
 const STAGING: &str = "identity.new";
 const FORMAT: u32 = 2;
-const REMEDY: &str = "replace this member, or run `quorate salvage` if it is the only one";
 
 /// Draws a random number.
 pub(crate) type Draw<'a> = &'a mut dyn FnMut() -> io::Result<u64>;
@@ -158,13 +157,9 @@ impl Identity {
             Checksum::Matches => false,
             Checksum::Absent => true,
             Checksum::Differs => {
-                return Err(StartError::Identity {
-                    file: dir.join(NAME),
-                    why: format!(
-                        "checksum mismatch. If you edited the file, delete its last line, which looks blank. \
-                         Otherwise {REMEDY}"
-                    ),
-                });
+                let why =
+                    "checksum mismatch. If you edited the file, delete its last line, which looks blank";
+                return Err(lost(dir.join(NAME), why));
             }
         };
         if found.format != FORMAT {
@@ -457,7 +452,7 @@ pub(crate) fn is_bad_sector(error: &io::Error) -> bool {
 
 /// The error for a file whose content is gone.
 fn lost(file: PathBuf, why: impl Display) -> StartError {
-    let why = format!("{why}; {REMEDY}");
+    let why = why.to_string();
     StartError::Identity { file, why }
 }
 

@@ -40,7 +40,7 @@ fn is_bad_data(error: &io::Error) -> bool {
 fn refusal(kind: DamageKind, why: &str) -> io::Error {
     let text = format!(
         "{why}. A new cluster cannot begin with damaged data. Keep this member stopped, and recover from another \
-         survivor. If there is none, restore a backup, or keep what is intact with `quorate salvage`"
+         survivor"
     );
     Damage::new(kind, text).into()
 }

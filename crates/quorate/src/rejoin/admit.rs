@@ -195,7 +195,8 @@ impl Rejoin {
             let is_visited =
                 self.is_automatic() && tokio::time::timeout(LISTEN, lobby.visited()).await.is_ok();
             if !is_visited {
-                return Err(self.exit(loss.clone(), RejoinError::Alone(loss.explain()), false));
+                let may_have_peers = found.owner.is_none() && self.last_run.is_none();
+                return Err(self.exit(loss.clone(), RejoinError::Alone(loss.explain()), may_have_peers));
             }
         }
         let (began, mut backoff) = (Instant::now(), Backoff::new(PAUSES.0, PAUSES.1));
@@ -349,7 +350,9 @@ impl Rejoin {
     fn supervisor(&self, config: &Config, found: &Found) -> Result<Supervisor, StartError> {
         let mut supervisor = Supervisor::default();
         supervisor.applicant = self.applicant(config, found)?;
-        supervisor.loss = found.loss.as_ref().map(|loss| loss.cause.clone());
+        // A successor that only an earlier process has met may be gone, so its record counts as any other rejection.
+        let loss = self.loss.as_ref().or(found.loss.as_ref());
+        supervisor.loss = loss.map(|loss| loss.cause.clone());
         (supervisor.request, supervisor.source) = (self.request.clone(), found.source.clone());
         supervisor.names = config
             .members

@@ -121,8 +121,7 @@ impl Fault {
 impl StartError {
     /// The cause of this error and its remedies, for a node that no [`Rejoin`] supervises.
     pub fn advice(&self) -> Advice {
-        let fault = Fault::of_start(self);
-        Wording::default().advise(&fault, fault.cause.remedies(false))
+        Wording::default().advise_on(self)
     }
 }
 

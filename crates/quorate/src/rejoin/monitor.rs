@@ -42,6 +42,20 @@ impl Rejoin {
         self.last_run = Some(status);
     }
 
+    /// A suspended member leads its own cluster, but does not serve. This never completes.
+    async fn report_suspensions<S: StateMachine>(&mut self, node: &Handle<S>) {
+        let fault = wording::describe(Cause::Suspended, &node.status().membership.members);
+        let mut status = node.watch_repair();
+        while status.wait_for(|now| now.history.is_suspended).await.is_ok() {
+            self.reporter.report(&fault, self.is_automatic());
+            if status.wait_for(|now| !now.history.is_suspended).await.is_err() {
+                break;
+            }
+            self.reporter.reset();
+        }
+        std::future::pending().await
+    }
+
     /// Reports why the node has no leader. Completes if another cluster expects it, and the policy is automatic.
     async fn diagnose<S: StateMachine>(
         &mut self,
@@ -57,7 +71,12 @@ impl Rejoin {
             if timeout(patience, led).await.is_ok() {
                 *had_leader = true;
                 self.reporter.reset();
-                let _ = status.wait_for(|now| !reaches_leader(now)).await;
+                let is_alone = node.status().membership.members.len() == 1;
+                tokio::select! {
+                    biased;
+                    () = async { drop(status.wait_for(|now| !reaches_leader(now)).await) } => {}
+                    () = self.report_suspensions(node), if is_alone => {}
+                }
                 continue;
             }
             let (own, membership) = (running(node, self.features), node.status().membership);

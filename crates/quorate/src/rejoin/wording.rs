@@ -8,6 +8,7 @@ use quorate_node::rejoin::{Denial, Outage};
 
 use super::{Advice, Cause, Fault};
 use crate::Remedy;
+use crate::error::StartError;
 use crate::group::membership::Member;
 
 /// The parts of the advice that depend on the program.
@@ -22,6 +23,8 @@ pub struct Wording {
     pub recover_from: fn(&str, u64) -> String,
     /// The command that adds a member with this name and these addresses. This and the others follow their verb.
     pub add: fn(&str, &[String]) -> String,
+    /// The command that replaces a member.
+    pub replace: &'static str,
     /// The command that compares a directory with the cluster.
     pub compare: &'static str,
     /// The command that recovers a cluster offline.
@@ -39,6 +42,7 @@ impl Default for Wording {
                 format!("recover cluster {cluster:x} from the data of member {name:?}")
             },
             add: |_, _| String::new(),
+            replace: "",
             compare: "",
             recover: "",
             salvage: "",
@@ -72,6 +76,7 @@ pub(super) fn describe(cause: Cause, members: &BTreeMap<NodeId, Member>) -> Faul
         Cause::NotReplaced => {
             "cannot join the cluster: this member is listed as one that may have run before"
         }
+        Cause::Suspended => "this member serves nothing while another cluster with its cluster ID lists it",
         Cause::NotListed => "the cluster's leader does not list this member's ID",
         Cause::Outdated => "the cluster uses features that this release does not support",
         Cause::OtherHistory(Relation::Forked) => {
@@ -101,10 +106,22 @@ pub(super) fn describe(cause: Cause, members: &BTreeMap<NodeId, Member>) -> Faul
 }
 
 impl Wording {
+    /// [`StartError::advice`] in these words.
+    pub fn advise_on(&self, error: &StartError) -> Advice {
+        let fault = Fault::of_start(error);
+        self.advise(&fault, fault.cause.remedies(false))
+    }
+
     pub(super) fn advise(&self, fault: &Fault, remedies: Vec<Remedy>) -> Advice {
         let mut message = fault.evidence.clone();
-        // The state machine's errors name these remedies themselves.
-        for remedy in remedies.iter().filter(|_| fault.cause != Cause::DamagedState) {
+        // These errors name the remedy themselves.
+        let is_named = |remedy: &Remedy| {
+            matches!(
+                (&fault.cause, remedy),
+                (Cause::DamagedState, _) | (Cause::WrongDirectory, Remedy::CheckSettings)
+            )
+        };
+        for remedy in remedies.iter().filter(|remedy| !is_named(remedy)) {
             message = format!(
                 "{}. {}",
                 message.trim_end_matches('.'),
@@ -122,6 +139,7 @@ impl Wording {
         use Remedy::*;
         let Wording {
             rejoin,
+            replace,
             compare,
             recover,
             salvage,
@@ -138,7 +156,12 @@ impl Wording {
             (CheckSettings, Cause::SettingsDiffer) => {
                 "Give all initial members the same member list and cluster token, and set none to join an existing cluster".into()
             }
-            (CheckSettings, _) => "Give each member its own peer address, and a certificate for it if TLS is on".into(),
+            (CheckSettings, Cause::Denied(Denial::Ambiguous | Denial::Certificate)) => {
+                "Give each member its own peer address, and a certificate for it if TLS is on".into()
+            }
+            (CheckSettings, Cause::Unconfirmed(_)) => "Check that no two members have the same name".into(),
+            (CheckSettings, _) => "If the cluster is new, check that all initial members have the same member list and \
+                                   cluster token, and that none is set to join an existing cluster".into(),
             (Upgrade, _) => "Upgrade this member to the release that the others run".into(),
             (Rejoin, Cause::Unreachable) => format!("With {rejoin}, it waits for them"),
             (Rejoin, _) => format!(
@@ -153,8 +176,10 @@ impl Wording {
                 "If it should be a member, add it to the cluster".into()
             }
             (AddAgain, Cause::Denied(Denial::Limit)) => "Repair it, then remove the member and add it again".into(),
-            (AddAgain, _) => "To replace it by hand, remove the member from the cluster, and add it as a new member with \
-                              a new ID and an empty data directory".into(),
+            (AddAgain, _) => format!(
+                "To replace it by hand{replace}, remove the member from the cluster, and add it as a new member with a \
+                 new ID and an empty data directory"
+            ),
             (StopClone, _) => "If two processes run as this member, stop the copy permanently".into(),
             (RecoverFrom { name, cluster }, _) => {
                 let how = (self.recover_from)(name, *cluster);

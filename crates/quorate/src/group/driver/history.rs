@@ -53,8 +53,7 @@ impl<S: StateMachine> Driver<S> {
         match (before.is_suspended, status.is_suspended) {
             (false, true) => tracing::error!(
                 "not serving: this member has bootstrapped a cluster alone, but another cluster with the same ID lists \
-                 its peer address. It has probably lost its data directory. Stop it, move that directory away, and \
-                 start it with automatic rejoining (`--auto-rejoin`) while the other members are running"
+                 its peer address. It has probably lost its data directory, and must rejoin that cluster"
             ),
             (true, false) => tracing::warn!("serving again: the other cluster has stopped connecting"),
             _ => {}
