@@ -1,5 +1,6 @@
 //! Runs with exact schedules, for states that the pairs of faults reach too rarely for a short campaign.
 
+mod advice;
 mod chosen_store;
 mod rollback;
 
