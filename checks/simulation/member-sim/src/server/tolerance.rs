@@ -82,7 +82,16 @@ impl<'a> Cluster<'a> {
     /// The other voters whose disks have a fault that no read or write has hit yet.
     async fn with_latent_faults(&self, victim: &Machine<'a>) -> Machines<'a> {
         let mut unaware = Vec::new();
-        for voter in self.voters().iter().filter(|it| it.label != victim.label) {
+        // A learner becomes a voter if the cluster is recovered from it.
+        let votes = |machine: &Machine| {
+            let status = machine.replica().map(|it| it.node().status());
+            status.is_some_and(|it| it.membership.is_voter(it.id))
+        };
+        for voter in self
+            .members
+            .iter()
+            .filter(|it| it.label != victim.label && votes(it))
+        {
             let is_corrupted = self.corrupted.borrow().contains(&voter.label);
             if (is_corrupted || voter.has_just_lost_files() || voter.volume.is_filled())
                 && seems_intact(voter).await
