@@ -69,16 +69,12 @@ pub(super) fn set_aside(
         // The proof covers only the log. If the state that replaced this data is in doubt, this may be the right one.
         let is_disputed = found.is_mismatched && holds_data(&list(&aside)?);
         if is_disputed || !is_disposable(&aside, view.cluster, &view.history)? {
-            let mut unused = (1..).map(|number| dir.join(format!("{KEPT}{number}")));
-            fs::rename(
-                &aside,
-                &unused
-                    .find(|path| !fs::exists(path))
-                    .expect("some number is free"),
-            )?;
+            keep(&aside, dir)?;
         } else if is_ancestor && has_log(&aside)? && (content == Content::Nothing || !has_log(dir)?) {
             // The current log has no entries, so the earlier data stays until the member has caught up.
             names.drain(..).try_for_each(|name| root.remove(&name))?;
+        } else if has_log(&aside)? && !has_caught_up(&root, content, &aside) {
+            keep(&aside, dir)?;
         } else {
             adopt_spare(&aside, dir)?;
             remove_data(&aside)?;
@@ -120,6 +116,24 @@ pub(super) fn set_aside(
     Ok(())
 }
 
+/// Leaves the data of an earlier ID to the operator.
+fn keep(aside: &Path, dir: &Path) -> io::Result<()> {
+    let mut paths = (1..).map(|number| dir.join(format!("{KEPT}{number}")));
+    let unused = paths.find(|path| !fs::exists(path));
+    fs::rename(aside, &unused.expect("some number is free"))
+}
+
+/// Whether the current log is intact, and reaches what the cluster had when the earlier data was moved `aside`.
+fn has_caught_up(root: &DirDisk, content: Content, aside: &Path) -> bool {
+    let needed = read_proof(aside).and_then(|proof| proof.provenance.history.last());
+    matches!((content, needed), (Content::EndsAt(last), Some(needed)) if last.index >= needed.index)
+        && quorate_wal::inspect(root, &mut |_| ()).is_ok()
+}
+
+fn read_proof(aside: &Path) -> Option<HistoryFile> {
+    HistoryFile::decode(&fs::read(&aside.join(PROOF)).ok()?)
+}
+
 fn holds_data(names: &[String]) -> bool {
     let is_marker =
         |name: &str| [CAUSE, MOVING, KEEP, PROOF].contains(&name.strip_suffix(".new").unwrap_or(name));
@@ -154,10 +168,7 @@ fn is_disposable(aside: &Path, cluster: u64, now: &History) -> io::Result<bool> 
         return Ok(true);
     }
     // Data that was once reported as kept belongs to the operator.
-    let proof = fs::read(&aside.join(PROOF))
-        .ok()
-        .filter(|_| !fs::exists(&aside.join(KEEP)));
-    let proof = proof.and_then(|bytes| HistoryFile::decode(&bytes));
+    let proof = read_proof(aside).filter(|_| !fs::exists(&aside.join(KEEP)));
     Ok(proof.is_some_and(|proof| {
         may_delete(Displaced::Proven {
             proof: &proof,

@@ -62,15 +62,20 @@ fn a_member_that_copies_a_diverged_store_keeps_its_own() {
 
 #[test]
 fn a_second_rejoin_before_catching_up_keeps_the_former_data() {
-    rejoin_twice(false);
+    rejoin_twice(false, false);
 }
 
 #[test]
 fn a_second_rejoin_keeps_the_former_data_if_the_new_log_has_only_a_term() {
-    rejoin_twice(true);
+    rejoin_twice(true, false);
 }
 
-fn rejoin_twice(hears_leader: bool) {
+#[test]
+fn a_second_rejoin_keeps_the_former_data_if_the_new_log_is_unreadable() {
+    rejoin_twice(true, true);
+}
+
+fn rejoin_twice(hears_leader: bool, loses_log: bool) {
     on_cluster(0, async |cluster| {
         let leader = cluster.leader().unwrap();
         let machine = cluster
@@ -95,8 +100,14 @@ fn rejoin_twice(hears_leader: bool) {
                 .is_some_and(|replica| replica.node().status().last_log.index.0 == 0)
         );
 
+        if loses_log {
+            let segment = Path::new(DATA).join("wal-0000000000000001");
+            machine.volume.corrupt(segment, 64);
+        }
         restart_without_identity(machine);
         cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        let is_kept = machine.volume.list(DATA).contains(&"quorate-kept-1".into());
+        assert_eq!(is_kept, loses_log, "an unused log leaves nothing to the operator");
         cluster.check_end(true).await
     });
 }
