@@ -1,4 +1,4 @@
-//! Groups that are busy, blocked or without a majority.
+//! Groups that are blocked or without a majority.
 
 use tokio::task::JoinSet;
 
@@ -17,41 +17,6 @@ fn writers(replica: &Replica, count: usize, commands: usize) -> JoinSet<()> {
         .into_iter()
         .map(write)
         .collect()
-}
-
-#[tokio::test]
-async fn a_busy_group_moves() {
-    // On a busy machine, this load would cause elections, and each begins the snapshot again.
-    let hosts = Hosts::start_with(&THREE, |builder| {
-        builder.configure(|config| config.election = ELECTION * 10)
-    })
-    .await;
-    hosts.create(1, &[A, B]).await;
-    for host in [A, B] {
-        hosts.faults(host).set(G1, Fault::IsLarge);
-    }
-    let replica = hosts.replica(A, G1).await;
-    let write = |replica: Replica| async move {
-        let command = insert_padded(1, COMMAND);
-        for _ in 0..10_000 {
-            if replica.propose(command.clone()).await.is_err() {
-                breathe().await;
-            }
-        }
-    };
-    let mut writers = JoinSet::from_iter(vec![replica.clone(); 100].into_iter().map(write));
-    within(replica.wait_for(|now| now.durable > Index(64))).await;
-    let relocate = async {
-        while hosts.on(A).relocate(G1, B, C).await.is_err() {
-            breathe().await;
-        }
-    };
-    tokio::time::timeout(crate::common::PATIENCE, relocate)
-        .await
-        .unwrap();
-    assert!(writers.try_join_next().is_none(), "the writers have not stopped");
-    drop(writers);
-    assert_eq!(hosts.read(C, G1).await, [1]);
 }
 
 #[tokio::test]

@@ -53,6 +53,8 @@ pub struct Host<'a> {
     pub is_lost: Cell<bool>,
     /// The groups whose state machines it has opened, since the scenario last removed them from this set.
     pub opened: Arc<Mutex<BTreeSet<GroupId>>>,
+    /// Replaces the default from the next start on.
+    pub log_budget: Cell<Option<u64>>,
     current: RefCell<Option<Started>>,
 }
 
@@ -63,7 +65,7 @@ struct Started {
     groups: Arc<Mutex<Option<Lists>>>,
 }
 
-fn address(id: NodeId) -> String {
+pub fn address(id: NodeId) -> String {
     format!("127.0.0.{}:7000", id.0)
 }
 
@@ -75,6 +77,7 @@ impl<'a> Host<'a> {
             volume: world.volume(),
             is_lost: Cell::new(false),
             opened: Arc::default(),
+            log_budget: Cell::default(),
             current: RefCell::default(),
         }
     }
@@ -107,6 +110,11 @@ impl<'a> Host<'a> {
         let builder = (1..=HOSTS)
             .map(NodeId)
             .fold(builder, |builder, id| builder.member(id, address(id)));
+        let builder = self
+            .log_budget
+            .get()
+            .into_iter()
+            .fold(builder, Builder::log_budget);
         let started = Started {
             process,
             port,

@@ -1,5 +1,6 @@
 //! Runs with exact schedules, for states that the pairs of events reach too rarely for a short campaign.
 
+mod overload;
 mod rollback;
 
 use std::time::Duration;

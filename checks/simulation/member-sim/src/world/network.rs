@@ -39,6 +39,8 @@ pub struct Network {
     apart: Mutex<BTreeSet<String>>,
     /// The addresses that reach both sides.
     bridges: Mutex<BTreeSet<String>>,
+    /// The additional delay of the data for some addresses.
+    latencies: Mutex<BTreeMap<String, Duration>>,
 }
 
 /// A process's [`Transport`].
@@ -82,6 +84,7 @@ struct Connection {
     life: Arc<Life>,
     incoming: Arc<Mutex<Pipe>>,
     outgoing: Arc<Mutex<Pipe>>,
+    latency: Duration,
     timer: Pin<Box<Sleep>>,
 }
 
@@ -94,6 +97,7 @@ impl Network {
             routes: Mutex::default(),
             apart: Mutex::default(),
             bridges: Mutex::default(),
+            latencies: Mutex::default(),
         }
     }
 
@@ -131,6 +135,13 @@ impl Network {
         for port in lock(&self.ports).values().filter_map(Weak::upgrade) {
             port.disconnect_from(DEAD_AFTER, |other| self.separates(&port.address, other));
         }
+    }
+
+    /// Delays what new connections send to `address`. Returns about how many bytes each then carries per second.
+    #[cfg(test)]
+    pub fn slow_down(&self, address: &str, latency: Duration) -> usize {
+        lock(&self.latencies).insert(address.to_owned(), latency);
+        WINDOW * 1000 / latency.as_millis() as usize
     }
 
     pub fn separates(&self, one: &str, other: &str) -> bool {
@@ -190,6 +201,10 @@ impl Port {
             life: self.life.clone(),
             incoming: incoming.clone(),
             outgoing: outgoing.clone(),
+            latency: lock(&self.network.latencies)
+                .get(&other.address)
+                .copied()
+                .unwrap_or_default(),
             timer: Box::pin(sleep(Duration::ZERO)),
         })
     }
@@ -296,7 +311,7 @@ impl AsyncWrite for Connection {
         }
         self.network.journal.note(data);
         pipe.parts.push_back((
-            Instant::now() + self.network.delay(),
+            Instant::now() + self.latency + self.network.delay(),
             Bytes::copy_from_slice(data),
         ));
         pipe.unread += data.len();

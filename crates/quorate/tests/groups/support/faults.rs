@@ -18,8 +18,6 @@ pub enum Fault {
     Blocks,
     IsSlow,
     Diverges,
-    /// Saving takes a second, and gives 25 MiB.
-    IsLarge,
     /// The disk refuses to write this group's files.
     CannotSave,
 }

@@ -14,8 +14,6 @@ use super::{Fault, Faults};
 /// Only this group has a state hash.
 pub const HASHED: GroupId = GroupId(1_000_000);
 
-const BALLAST: usize = 25 << 20;
-
 pub type Machine = Checkpointed<Shard>;
 pub type Replica = Handle<Machine>;
 
@@ -90,17 +88,6 @@ impl State for Shard {
         (self.group == HASHED).then_some(self.numbers.len() as u64)
     }
 
-    fn freeze(&self) -> quorate::Frozen {
-        let (saved, fault) = (self.save(), self.faults.pass(self.group, Fault::BlocksInOpen));
-        if fault != Some(Fault::IsLarge) {
-            return Box::new(|| saved);
-        }
-        Box::new(move || {
-            std::thread::sleep(Duration::from_secs(1));
-            [saved, vec![0; BALLAST]].concat()
-        })
-    }
-
     fn save(&self) -> Vec<u8> {
         self.numbers
             .iter()
@@ -110,7 +97,7 @@ impl State for Shard {
 
     fn load(&mut self, saved: &[u8]) -> io::Result<()> {
         let number = |bytes: &[u8]| u64::from_le_bytes(bytes.try_into().unwrap());
-        self.numbers = saved[..saved.len() % BALLAST].chunks(8).map(number).collect();
+        self.numbers = saved.chunks(8).map(number).collect();
         Ok(())
     }
 }
