@@ -102,7 +102,7 @@ class Clients:
 
 def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
     asyncio.run(Clients(member).send_all(load.setup))
-    seconds = 3600 if load.is_single else arguments.seconds
+    seconds = 3600 if load.is_single else arguments.seconds * load.periods
     clients, probes = Clients(member), [member.probe(kind, seconds) for kind in ("put", "range")]
     # Real clients have machines of their own, so these get the CPU time that the member and the probes leave.
     with ThreadPoolExecutor(1, initializer=os.nice, initargs=(19,)) as thread:
