@@ -23,6 +23,7 @@ use crate::config::Config;
 use crate::data_dir::identity::{Claim, Identity};
 use crate::data_dir::kind::Kind;
 use crate::data_dir::refused;
+use crate::data_dir::replace::StateDisk;
 use crate::error::StartError;
 use crate::found::check_complete;
 use crate::group::driver::nanos;
@@ -224,7 +225,9 @@ pub(crate) fn open_log(
     disk: &Arc<dyn Disk>,
     dir: &Path,
 ) -> Result<(Wal, Boot), StartError> {
-    open_log_with(identity, disk, dir, Shrink::default())
+    // Opening may drop a segment that a recovery has kept.
+    let disk = StateDisk::offline(disk.clone());
+    open_log_with(identity, &disk, dir, Shrink::default())
 }
 
 pub(crate) fn log_options(identity: &Identity) -> Options {

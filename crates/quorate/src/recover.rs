@@ -7,8 +7,8 @@
 //! If one of the other members comes back, the new cluster refuses it, since it has another id.
 //!
 //! The new cluster has no second copy to repair from, so a recovery first [verifies](verify) the state machine.
-//! Later members get that state, even if it has diverged from the log. If a comparison has disputed it, a copy of the log
-//! is kept: in the subdirectory `quorate-kept-N`, or as `NAME.outvoted-N` on the application's own disk.
+//! Later members get that state, even if it has diverged from the log. If a comparison has disputed it, the log is kept:
+//! its segments are later renamed to `wal-N.kept` instead of being deleted.
 //!
 //! ```no_run
 //! use quorate::recover;
@@ -42,9 +42,11 @@ use quorate_node::event::MachineOp;
 use quorate_node::{NodeConfig, Survey};
 use thiserror::Error;
 
+use crate::data_dir::files::SPARE_SEGMENT;
 use crate::data_dir::history;
 use crate::data_dir::identity::Identity;
 use crate::data_dir::kind::Kind;
+use crate::data_dir::replace::StateDisk;
 use crate::error::StartError;
 use crate::group::membership::Membership;
 use crate::opened::{open_log, random, unusable};
@@ -52,7 +54,7 @@ use crate::start::open_directory;
 pub(crate) use amend::check_finished;
 pub use amend::is_interrupted;
 pub use catalog::{CatalogRecoveryError, RecoveredCatalog, recover_catalog, recover_catalog_on};
-use former_log::{Empty, Place, Replayable};
+use former_log::{Empty, Replayable};
 
 /// The data that one member still has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -228,7 +230,7 @@ pub fn recover_on<S: StateMachine>(
     cluster: u64,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Recovered, RecoverError> {
-    Recovery::of(cluster).run_on(disk, dir, open, None, Place::SameDisk)
+    Recovery::of(cluster).run_on(disk, dir, open, None)
 }
 
 /// Like [`recover`], and also changes the state with which the new cluster begins. For example, it may raise a
@@ -264,7 +266,7 @@ pub fn recover_and_amend_on<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     amend: impl FnOnce(S) -> io::Result<LogId>,
 ) -> Result<Recovered, RecoverError> {
-    Recovery::of(cluster).run_and_amend_on(disk, dir, open, amend, None, Place::SameDisk)
+    Recovery::of(cluster).run_and_amend_on(disk, dir, open, amend, None)
 }
 
 /// A recovery with options.
@@ -316,7 +318,7 @@ impl Recovery {
             return Err(RecoverError::Nothing);
         }
         let (disk, _lock) = open_directory(dir)?;
-        self.run_on(disk, dir, open, empty, Place::Below(dir))
+        self.run_on(disk, dir, open, empty)
     }
 
     /// See [`recover_and_amend`].
@@ -345,7 +347,7 @@ impl Recovery {
             return Err(RecoverError::Nothing);
         }
         let (disk, _lock) = open_directory(dir)?;
-        self.run_and_amend_on(disk, dir, open, amend, empty, Place::Below(dir))
+        self.run_and_amend_on(disk, dir, open, amend, empty)
     }
 
     fn run_on<S: StateMachine>(
@@ -354,11 +356,11 @@ impl Recovery {
         dir: &Path,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         empty: Option<Empty<S>>,
-        place: Place<'_>,
     ) -> Result<Recovered, RecoverError> {
+        let disk = StateDisk::offline(disk);
         let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
-        examined.choose_state(&disk, dir, empty, place)?;
+        examined.choose_state(&disk, dir, empty)?;
         let recovered = examined.replace_cluster(&*disk, dir, self)?;
         open_log(&mut examined.identity, &disk, dir)?;
         if examined.interrupted.is_some() {
@@ -374,8 +376,8 @@ impl Recovery {
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         amend: impl FnOnce(S) -> io::Result<LogId>,
         empty: Option<Empty<S>>,
-        place: Place<'_>,
     ) -> Result<Recovered, RecoverError> {
+        let disk = StateDisk::offline(disk);
         let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
         let [MachineOp::Level(level)] = examined.first_ops[..] else {
@@ -386,7 +388,7 @@ impl Recovery {
                 .into(),
         }));
         };
-        examined.choose_state(&disk, dir, empty, place)?;
+        examined.choose_state(&disk, dir, empty)?;
         amend::mark(&*disk, self.cluster).map_err(cannot_write(dir))?;
         let recovered = examined.replace_cluster(&*disk, dir, self)?;
         let (mut wal, log) = open_log(&mut examined.identity, &disk, dir)?;
@@ -424,12 +426,8 @@ impl<S: StateMachine> Examined<S> {
         disk: &Arc<dyn Disk>,
         dir: &Path,
         empty: Option<Empty<S>>,
-        place: Place<'_>,
     ) -> Result<(), StartError> {
-        let keep = || {
-            let action = format!("keep a copy of the log in {}", dir.display());
-            former_log::keep(&**disk, place).map_err(StartError::io(action))
-        };
+        let keep = || former_log::keep(&**disk).map_err(cannot_write(dir));
         let is_disputed = history::load(&**disk, dir, &self.identity).is_disputed;
         let Some(log) = self.replayable.take() else {
             return if is_disputed { keep() } else { Ok(()) };
@@ -440,9 +438,12 @@ impl<S: StateMachine> Examined<S> {
             .transpose()
             .map_err(StartError::io("compare the state with its log"))?
         {
-            Some(true) => return Ok(()),
-            None if !is_disputed => {}
-            Some(false) | None => keep()?,
+            Some(Some(true)) => return Ok(()),
+            Some(Some(false)) => keep()?,
+            _ if is_disputed => keep()?,
+            // Nothing speaks against the state, so the log must not take space that the new cluster needs.
+            Some(None) => former_log::hold(&**disk, SPARE_SEGMENT).map_err(cannot_write(dir))?,
+            None => {}
         }
         log.drop_first_entry(&mut wal).map_err(cannot_write(dir))
     }

@@ -283,14 +283,8 @@ async fn no_recovery_lets_a_member_replay_the_log_and_each_keeps_that_of_a_dispu
         assert!(node.0.log_reader().read(Index(1), Index(1), 1).await.is_err());
         stop(node).await;
 
-        let kept = dir.join("quorate-kept-1");
-        assert_eq!(dir.join("wal-0000000000000001.outvoted-1").exists(), kind == 2);
-        assert_eq!(kept.exists(), is_disputed && kind != 2);
-        if kept.exists() {
-            let node = start(alone(&kept), Sum::open).await.unwrap();
-            assert_eq!(sum_at(&node.0).await, 1, "the copy yields the log's state");
-            stop(node).await;
-        }
+        assert_eq!(dir.join("wal-0000000000000001.kept").exists(), is_disputed);
+        assert!(!dir.join("wal-0000000000000002.kept").exists(), "it is unused");
     }
 }
 

@@ -2,12 +2,18 @@
 //! deletes or recognizes files asks for a [`Role`], so a new file needs one line here. An entry without a role belongs
 //! to the operator or to the application's state machine.
 
+use quorate_base::disk::OUTVOTED;
+
 /// The subdirectory of the data directory that has the data of the member's former ID.
 pub const REPLACED: &str = "quorate-replaced";
 /// With a number at the end: what [`REPLACED`] is renamed to if its data is kept and a later repair needs the name.
 pub(crate) const KEPT: &str = "quorate-kept-";
 /// The name that release 0.2.0 uses in place of [`KEPT`].
 pub(crate) const FORMER_CLUSTER: &str = "quorate-former-cluster";
+/// After a segment's name: a recovery has kept that segment. The file is empty while the log still uses the segment.
+pub const KEPT_SEGMENT: &str = ".kept";
+/// The same for a segment that gives way to a need for disk space.
+pub const SPARE_SEGMENT: &str = ".spare";
 /// The prefix of the files that a salvage has set aside. The next salvage deletes them.
 pub const SET_ASIDE: &str = "unsalvaged-";
 /// Without these files, the server's store opens empty and undamaged.
@@ -92,6 +98,8 @@ fn roles(name: &str) -> &'static [Role] {
         _ if is_numbered(name, KEPT) => &[Evidence, Kept],
         _ if name.starts_with(KEPT) => &[Evidence],
         _ if is_numbered(name, "store.outvoted-") => &[Server, Kept],
+        _ if is_held_segment(name, KEPT_SEGMENT) => &[Server, Kept],
+        _ if is_held_segment(name, SPARE_SEGMENT) => &[Server],
 
         _ => &[],
     }
@@ -102,6 +110,13 @@ pub fn is_segment(name: &str) -> bool {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     name.strip_prefix("wal-")
         .is_some_and(|number| number.len() == 16 && number.bytes().all(is_digit))
+}
+
+/// Whether this is a segment's name with `suffix`, and perhaps a number that tells it from a later log's.
+pub fn is_held_segment(name: &str, suffix: &str) -> bool {
+    name.split_once(suffix).is_some_and(|(segment, rest)| {
+        is_segment(segment) && (rest.is_empty() || is_numbered(rest, OUTVOTED))
+    })
 }
 
 fn is_numbered(name: &str, prefix: &str) -> bool {

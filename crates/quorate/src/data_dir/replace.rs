@@ -10,6 +10,7 @@
 //! | `NAME.displaced` | The old state between two renames. After a crash it is put back, or becomes the spare. |
 //! | `NAME.spare` | No independent copy has confirmed the state that replaced it. It is empty if there was no state. |
 //! | `NAME.outvoted-N` | Only an operator deletes it. |
+//! | `wal-N.kept`, `wal-N.spare` | A segment from before a recovery, or an empty placeholder for it. |
 //!
 //! Earlier releases ignore the first two. If they find no state, they restore the snapshot that is still staged.
 
@@ -26,6 +27,7 @@ use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 
+use super::files::{KEPT_SEGMENT, SPARE_SEGMENT, is_held_segment};
 use crate::error::StartError;
 
 /// The names of one kind of state.
@@ -95,6 +97,13 @@ impl StateDisk {
         }
     }
 
+    /// The disk for a tool that writes to the directory of a stopped member.
+    pub(crate) fn offline(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+        let states = StateDisk::new(disk);
+        states.note(Disposal::of(HistoryFile::may_be_disputed(&*states.disk), false));
+        Arc::new(states)
+    }
+
     /// Completes or undoes what a crash has interrupted. Call this before anything is written.
     pub(crate) fn recover(&self) {
         let disposal = Disposal::of(HistoryFile::may_be_disputed(&*self.disk), false);
@@ -156,7 +165,7 @@ impl StateDisk {
             if has(&files, names.spare) {
                 if self.keeps(disposal) {
                     self.keep(names.spare, names)?;
-                } else if disposal == Disposal::Delete && self.remove_spare(names)? {
+                } else if disposal == Disposal::Delete && self.remove_spare(names.spare)? {
                     tracing::info!(file = names.spare, "deleted the spare: the state is confirmed");
                 }
             }
@@ -206,6 +215,19 @@ impl StateDisk {
         Ok(())
     }
 
+    /// Renames a segment to its placeholder if it has one, and deletes it otherwise.
+    fn remove_segment(&self, name: &str) -> io::Result<()> {
+        for suffix in [KEPT_SEGMENT, SPARE_SEGMENT] {
+            let held = format!("{name}{suffix}");
+            match self.disk.open(&held, false).and_then(|file| file.is_empty()) {
+                Ok(true) => return self.disk.rename(name, &held),
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+                _ => {}
+            }
+        }
+        self.disk.remove(name)
+    }
+
     /// Repeats an operation that has found the disk full, after deleting an undisputed spare.
     fn with_space<T>(&self, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
         // Another thread may find the disk full too, and delete the spare first.
@@ -216,23 +238,28 @@ impl StateDisk {
         }
     }
 
-    /// Deletes an undisputed spare. Returns how many have given way so far.
+    /// Deletes the undisputed spares. Returns how many have given way so far.
     #[cold]
     fn give_way(&self) -> io::Result<u64> {
         let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
         let files = self.disk.list()?;
-        let found = STATES.iter().find(|names| has(&files, names.spare));
-        if let Some(names) = found.filter(|_| !self.is_disputed.load(SeqCst)) {
-            self.remove_spare(names)?;
+        let is_spare = |name: &str| {
+            STATES.iter().any(|names| names.spare == name) || is_held_segment(name, SPARE_SEGMENT)
+        };
+        for name in files
+            .iter()
+            .filter(|name| is_spare(name) && !self.is_disputed.load(SeqCst))
+        {
+            self.remove_spare(name)?;
             self.deleted.fetch_add(1, SeqCst);
-            tracing::info!(file = names.spare, "deleted the spare: its disk space is needed");
+            tracing::info!(file = name, "deleted the spare: its disk space is needed");
         }
         Ok(self.deleted.load(SeqCst))
     }
 
     /// Returns false if another thread was first.
-    fn remove_spare(&self, names: &Names) -> io::Result<bool> {
-        match self.disk.remove(names.spare) {
+    fn remove_spare(&self, name: &str) -> io::Result<bool> {
+        match self.disk.remove(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             removed => removed.and_then(|()| self.disk.sync_dir()).map(|()| true),
         }

@@ -4,39 +4,29 @@
 //! new member would therefore differ from it. Without the first entry they need a snapshot. The other entries stay,
 //! because a backup finds in them where the new cluster has forked.
 //!
-//! Such a log may have the only copy of the right values, and the new cluster will truncate it, so it is copied first.
+//! Such a log may have the only copy of the right values, and the new cluster will truncate it. A copy might not fit
+//! on the disk. So each segment gets an empty placeholder, to which [`StateDisk`](crate::data_dir::replace::StateDisk)
+//! renames it instead of deleting it.
+//!
 //! Both steps are valid in the former cluster too. They come before the recovery's commit point, and need no marker.
 
+use std::collections::BTreeSet;
 use std::io;
-use std::path::Path;
 
 use quorate_base::disk::keep_outvoted;
 use quorate_base::{Disk, Index, StateMachine};
-use quorate_env::fs;
 use quorate_node::stored::{LogStart, Origin};
 use quorate_raft::{Raft, SnapMeta};
-use quorate_wal::Wal;
+use quorate_wal::{Item, Located, Wal, inspect};
 
 use super::amend;
-use crate::data_dir::files::KEPT;
-use crate::data_dir::is_segment;
-use crate::host::disk::DirDisk;
+use crate::data_dir::files::KEPT_SEGMENT;
 
 /// A longer log is not replayed, since the result is held in memory.
 const MAX_REPLAY_BYTES: u64 = 128 << 20;
-const COPY_BYTES: usize = 64 << 10;
 
 /// Makes an empty state machine that writes no files.
 pub(super) type Empty<S> = fn() -> io::Result<S>;
-
-/// Where a copy of the log goes.
-#[derive(Clone, Copy)]
-pub(super) enum Place<'a> {
-    /// A new subdirectory of this data directory.
-    Below(&'a Path),
-    /// The application's own disk, which has no directories.
-    SameDisk,
-}
 
 /// A log from which a new member could compute the state without a snapshot.
 pub(super) struct Replayable {
@@ -61,21 +51,21 @@ impl Replayable {
         })
     }
 
-    /// Whether the log provably yields the state of `machine`.
+    /// Whether the log yields the state of `machine`. `None` if it is too long to tell.
     pub(super) fn yields<S: StateMachine>(
         &self,
         wal: &Wal,
         machine: &mut S,
         empty: Empty<S>,
-    ) -> io::Result<bool> {
+    ) -> io::Result<Option<bool>> {
         if self.bytes > MAX_REPLAY_BYTES {
-            return Ok(false);
+            return Ok(None);
         }
         let mut replayed = empty()?;
         let level = amend::replay_log(&mut replayed, wal, machine.applied(), self.level)?;
         replayed.batch_applied();
         machine.level(level);
-        Ok(replayed.digest()?()? == machine.digest()?()?)
+        Ok(Some(replayed.digest()?()? == machine.digest()?()?))
     }
 
     pub(super) fn drop_first_entry(self, wal: &mut Wal) -> io::Result<()> {
@@ -87,35 +77,30 @@ impl Replayable {
     }
 }
 
-/// Durably copies the log, with the identity that is needed to open it. Only an operator deletes the copy.
-pub(super) fn keep(disk: &dyn Disk, place: Place<'_>) -> io::Result<()> {
-    let mut names = disk.list()?;
-    names.retain(|name| is_segment(name) || name == "identity" || name == "boots");
-    let Place::Below(dir) = place else {
-        return names.iter().try_for_each(|name| {
-            let staging = "quorate-copy.new";
-            copy(disk, name, disk, staging).and_then(|()| keep_outvoted(disk, staging, name))
-        });
-    };
-    let mut paths = (1..).map(|number| dir.join(format!("{KEPT}{number}")));
-    let path = paths.find(|path| !fs::exists(path)).expect("some number is free");
-    let kept = DirDisk::open(&path)?;
-    let copied = names.iter().try_for_each(|name| copy(disk, name, &kept, name));
-    // The original is still complete, and the next attempt needs the space.
-    copied.inspect_err(|_| drop(fs::remove_dir_all(&path)))?;
-    kept.sync_dir().and_then(|()| disk.sync_dir())?;
-    tracing::warn!(to = %path.display(), "the recovered state may differ from its log: kept a copy of the log");
+/// Keeps the log until an operator deletes it.
+pub(super) fn keep(disk: &dyn Disk) -> io::Result<()> {
+    hold(disk, KEPT_SEGMENT)?;
+    tracing::warn!("the recovered state may differ from its log: keeping the log as `wal-N{KEPT_SEGMENT}`");
     Ok(())
 }
 
-fn copy(from: &dyn Disk, name: &str, to: &dyn Disk, new_name: &str) -> io::Result<()> {
-    let (source, target) = (from.open(name, false)?, to.open(new_name, true)?);
-    let (len, mut buffer) = (source.len()?, vec![0; COPY_BYTES]);
-    target.set_len(0)?;
-    for offset in (0..len).step_by(COPY_BYTES) {
-        let chunk = &mut buffer[..(len - offset).min(COPY_BYTES as u64) as usize];
-        source.read_at(offset, chunk)?;
-        target.write_at(offset, chunk)?;
+/// Durably creates a placeholder with this suffix for each segment that is in use.
+pub(super) fn hold(disk: &dyn Disk, suffix: &str) -> io::Result<()> {
+    let mut segments = BTreeSet::new();
+    let visit = &mut |found: Located| {
+        if matches!(found.item, Item::Frame { .. }) {
+            segments.insert(found.file);
+        }
+    };
+    // The recovery has opened the log, so it is usable.
+    let _verdict = inspect(disk, visit).map_err(io::Error::other)?;
+    for segment in segments {
+        let name = segment + suffix;
+        // A salvage begins a new log, whose segments have the same numbers.
+        if !disk.open(&name, true)?.is_empty()? {
+            keep_outvoted(disk, &name, &name)?;
+            disk.open(&name, true)?;
+        }
     }
-    target.sync()
+    disk.sync_dir()
 }

@@ -141,6 +141,8 @@ fn content(disk: &DirDisk, names: &[String], found: &Found, cluster: u64) -> Con
     let is_unused = !has(FILE) && (was_started || has(JOINING));
     match last {
         _ if found.is_mismatched => Content::Foreign,
+        // A recovery has kept segments of this log.
+        _ if names.iter().any(|name| Role::Kept.includes(name)) => Content::Foreign,
         Some(last) if last.index.0 == 0 && is_unused => Content::Nothing,
         _ if found.cluster != Some(cluster) => Content::Foreign,
         Some(last) if last.index.0 > 0 => Content::EndsAt(last),

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use quorate_base::{Disk, DiskFile};
 
 use super::{STATES, StateDisk};
+use crate::data_dir::is_segment;
 
 impl Disk for StateDisk {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
@@ -28,7 +29,11 @@ impl Disk for StateDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.disk.remove(name)
+        if is_segment(name) {
+            self.remove_segment(name)
+        } else {
+            self.disk.remove(name)
+        }
     }
 
     fn sync_dir(&self) -> io::Result<()> {

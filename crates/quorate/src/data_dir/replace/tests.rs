@@ -234,3 +234,21 @@ fn a_history_that_cannot_be_saved_still_tells_a_copy_from_a_dispute() {
         assert_eq!(HistoryFile::may_be_disputed(&*medium.shared()), is_disputed);
     }
 }
+
+#[test]
+fn a_dropped_segment_fills_its_placeholder_and_only_a_spare_one_gives_way() {
+    let segment = "wal-0000000000000001";
+    for suffix in [KEPT_SEGMENT, SPARE_SEGMENT] {
+        let held = format!("{segment}{suffix}");
+        let medium = MemDisk::of(&[(held.clone(), Vec::new())].into());
+        let disk = StateDisk::offline(medium.shared());
+        let write = |byte| disk.open(segment, true)?.write_at(0, &vec![byte; 64 << 10]);
+        // The second segment is that of a later log.
+        for byte in [1, 2] {
+            write(byte).and_then(|()| disk.remove(segment)).unwrap();
+            assert_eq!((medium.files().len(), medium.files()[&held][0]), (1, 1));
+        }
+        medium.set_capacity(Some(96 << 10));
+        assert_eq!(write(3).is_ok(), suffix == SPARE_SEGMENT);
+    }
+}
