@@ -473,3 +473,15 @@ async fn a_repair_without_space_says_what_it_needs_and_what_takes_it() {
     // A running member would report the unmounting of its disk.
     cluster.servers[2].kill();
 }
+
+#[tokio::test]
+async fn diff_reads_a_kept_segment_before_and_after_the_log_drops_it() {
+    let mut server = single("diff-segment", &[]).await;
+    let kept = fork(&mut server, async |server| send(server, "put lost 1").await).await;
+    let segment = kept.join("wal-0000000000000001");
+    let held = segment.with_extension("kept");
+    fs::write(&held, "").unwrap();
+    assert_states(&diff(&held, &server, &[]).1, &[("lost", "missing")]);
+    fs::rename(segment, &held).unwrap();
+    assert_states(&diff(&held, &server, &[]).1, &[("lost", "missing")]);
+}

@@ -6,6 +6,7 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use quorate::files::{KEPT_SEGMENT, SPARE_SEGMENT, is_held_segment, is_segment};
 use quorate::{DirDisk, Disk, Index, LogId, Owner, StateMachine};
 use quorate_base::disk::is_full;
 use quorate_kv::{Kv, Options, ReadView, ScrubPosition, StoreSalvage};
@@ -52,7 +53,7 @@ struct Log {
 }
 
 impl Source {
-    /// Reads a member's directory, or a store's file.
+    /// Reads a member's directory, a store's file, or the log that a kept segment belongs to.
     pub fn open(path: &Path, scratch: &Path) -> Result<Source, Failure> {
         let failed = |error: io::Error| {
             Failure::refused(if is_full(&error) {
@@ -65,7 +66,11 @@ impl Source {
             })
         };
         if !fs::metadata(path).map_err(failed)?.is_dir() {
-            return Source::read(path, None, scratch).map_err(failed);
+            let source = match as_log(path, scratch.join("log")).map_err(failed)? {
+                Some(dir) => Source::read(&dir.join(STORE), Some(&dir), scratch),
+                None => Source::read(path, None, scratch),
+            };
+            return source.map_err(failed);
         }
         // Without its identity, a directory has no recognizable layout.
         let nested = Some(path.join("member/quorate")).filter(|nested| nested.is_dir());
@@ -313,4 +318,28 @@ fn as_store(file: &Path, dir: PathBuf) -> io::Result<Arc<dyn Disk>> {
     fs::create_dir(&dir)?;
     std::os::unix::fs::symlink(std::path::absolute(file)?, dir.join(STORE))?;
     Ok(Arc::new(ReadOnly(dir)))
+}
+
+/// If a recovery has kept the segment `file`, makes `dir` a directory with all segments that it has kept.
+fn as_log(file: &Path, dir: PathBuf) -> io::Result<Option<PathBuf>> {
+    let name = file.file_name().unwrap_or_default().to_string_lossy();
+    let is_held = [KEPT_SEGMENT, SPARE_SEGMENT]
+        .iter()
+        .any(|suffix| is_held_segment(&name, suffix));
+    let Some(suffix) = name.find('.').filter(|_| is_held).map(|at| &name[at..]) else {
+        return Ok(None);
+    };
+    let data = std::path::absolute(file)?.with_file_name("");
+    let link = |target: &str, name: &str| std::os::unix::fs::symlink(data.join(target), dir.join(name));
+    fs::create_dir(&dir)?;
+    for name in ReadOnly(data.clone()).list()? {
+        match name.strip_suffix(suffix).filter(|segment| is_segment(segment)) {
+            Some(segment) if fs::metadata(data.join(&name))?.len() > 0 => link(&name, segment)?,
+            // The member's log still uses it.
+            Some(segment) if data.join(segment).exists() => link(segment, segment)?,
+            None if name == "identity" || name == "boots" => link(&name, &name)?,
+            _ => {}
+        }
+    }
+    Ok(Some(dir))
 }

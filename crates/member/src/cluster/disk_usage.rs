@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate::RepairObstacle;
-use quorate::files::{REPLACED, Role};
+use quorate::files::{KEPT_SEGMENT, REPLACED, Role};
 use quorate_admin::repair::KeptData;
 use quorate_env::fs;
 
@@ -88,6 +88,10 @@ fn measure(dir: &Path, demand: Option<Demand>) -> io::Result<Usage> {
     let kept = names.iter().filter(|name| is_kept(&dir, name)).map(|name| {
         let (path, mut kept) = (dir.join(name), KeptData::default());
         (kept.path, kept.bytes) = (path.to_string_lossy().into_owned(), allocated(&path));
+        if let Some(segment) = name.strip_suffix(KEPT_SEGMENT) {
+            // The file is a placeholder while the log still uses the segment.
+            kept.bytes = kept.bytes.max(allocated(&dir.join(segment)));
+        }
         kept
     });
     let shortage = demand.and_then(|demand| {
