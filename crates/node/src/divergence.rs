@@ -86,6 +86,12 @@ impl StateHashes {
         sample.map(|sample| sample.1)
     }
 
+    /// The peers that differ from this member, each with the first entry at which it did.
+    #[doc(hidden)]
+    pub fn differing(&self) -> &BTreeMap<NodeId, Index> {
+        &self.differing
+    }
+
     /// Decides what `me` has to do. Only a member that `can_repair` its state waits for further hashes.
     pub fn standing(
         &mut self,
