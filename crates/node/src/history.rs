@@ -267,6 +267,8 @@ pub struct Provenance {
     pub source: Option<NodeId>,
     /// Its state has differed from another member's, and has not been confirmed since. It may be the only right one.
     pub is_disputed: bool,
+    /// The state that differed has been kept, and a snapshot has taken its place. This is not announced.
+    pub(crate) is_dispute_inherited: bool,
 }
 
 impl Provenance {
@@ -283,6 +285,7 @@ impl Provenance {
             history: History::read(reader)?,
             source: reader.bool()?.then_some(NodeId(reader.u64()?)),
             is_disputed: reader.bool()?,
+            is_dispute_inherited: false,
         })
     }
 }

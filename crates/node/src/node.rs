@@ -794,6 +794,7 @@ impl Node {
 
     fn on_restored(&mut self, at: LogId) {
         self.applier.restored(at);
+        self.history.iter_mut().for_each(|it| it.restored(at.index));
         self.stalled_machine.progressed();
         self.machine_durable = self.machine_durable.max(at.index);
         self.incoming.restored();

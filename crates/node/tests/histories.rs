@@ -4,8 +4,9 @@
 use std::collections::BTreeMap;
 
 use quorate_base::NodeId;
+use quorate_node::displaced::Disposal;
 use quorate_node::handshake::FEATURE_LEVEL;
-use quorate_node::history::{HistoryStatus, Provenance, Relation};
+use quorate_node::history::{HistoryFile, HistoryStatus, Provenance, Relation};
 use quorate_node::repair::{
     Absence, Audit, Ledger, RepairEvent, RepairLimit, RepairOp, RepairSetup, Verdict,
 };
@@ -397,4 +398,61 @@ fn a_rejoining_member_waits_beside_a_cluster_of_another_history() {
     );
     applicant.history = members.saved[&successor].history.clone();
     assert_eq!(applicant.next_step(&replies), Step::Ask(0));
+}
+
+#[test]
+fn a_copy_that_is_confirmed_first_is_no_second_origin_for_another_copy_of_that_state() {
+    for (is_sibling, restarts, expected) in [
+        (false, false, Disposal::Delete),
+        (true, false, Disposal::Spare),
+        (true, true, Disposal::Spare),
+    ] {
+        let mut members = Members::new(3, short_log);
+        let [leader, copy, other] = members.roles();
+        if is_sibling {
+            members.copy_to(other);
+        }
+        members.copy_to(copy);
+        if restarts {
+            members.cluster.crash(copy);
+            members.delivers_announcements = false;
+            members.start(copy);
+            members.pass(2);
+        }
+        // What the others announce after the comparison arrives before its result.
+        members.delivers_announcements = false;
+        for peer in [leader, other] {
+            let mut confirmed = members.saved[&peer].clone();
+            confirmed.source = None;
+            members.tell(copy, RepairEvent::Announced(NodeId(peer), confirmed));
+        }
+        assert_eq!(members.compare(leader).unwrap().confirmed.len(), 3);
+        assert_eq!(
+            members.node(copy).disposal(),
+            expected,
+            "{is_sibling}, {restarts}"
+        );
+    }
+}
+
+#[test]
+fn the_copy_that_replaces_a_disputed_state_is_kept_only_if_it_is_disputed_itself() {
+    let mut members = Members::new(3, short_log);
+    let [leader, copy, other] = members.roles();
+    members.digests = [(copy, 7), (other, 8)].into();
+    for _ in 0..2 {
+        assert_eq!(members.compare(leader).unwrap().verdict, Verdict::Undecided);
+        assert_eq!(members.node(copy).disposal(), Disposal::Keep);
+        members.copy_to(copy);
+        members.cluster.crash(copy);
+        let file = HistoryFile::new(1, 1, members.saved[&copy].clone());
+        assert_eq!(HistoryFile::decode(&file.encode()), Some(file));
+        members.start(copy);
+        members.pass(2);
+        assert_eq!(members.node(copy).disposal(), Disposal::Spare);
+        assert!(
+            members.status[&copy].is_disputed,
+            "only a confirmation ends the dispute"
+        );
+    }
 }

@@ -6,6 +6,7 @@
 //! | history | the history ID or 0 (u64); a count (u32); of each term: term, first index, last index, number or 0 (u64) |
 //! | source | whether the state is an unconfirmed copy (u8); the member that it comes from, or 0 (u64) |
 //! | dispute | whether the state has differed from another member's since it was last confirmed (u8) |
+//! | inherited | only if a snapshot has replaced the state that differed: 1 (u8) |
 //! | end | CRC32C of all that (u32) |
 
 use std::io::{self, ErrorKind};
@@ -63,11 +64,13 @@ impl HistoryFile {
         HistoryFile::decode(&bytes).map(Some).ok_or_else(corrupt)
     }
 
-    /// Whether the file records a dispute, or is unreadable and may have recorded one.
+    /// Whether the file records a dispute about the present state, or is unreadable and may have recorded one.
     #[doc(hidden)]
     pub fn may_be_disputed(disk: &dyn Disk) -> bool {
         match HistoryFile::load(disk) {
-            Ok(file) => file.is_some_and(|file| file.provenance.is_disputed),
+            Ok(file) => {
+                file.is_some_and(|file| file.provenance.is_disputed && !file.provenance.is_dispute_inherited)
+            }
             Err(_) => disk.open(FILE, false).and_then(|file| file.len()).ok() != Some(UNDISPUTED_LEN),
         }
     }
@@ -100,6 +103,7 @@ impl HistoryFile {
         bytes.put_u64(self.cluster);
         bytes.put_u64(self.incarnation);
         self.provenance.write(&mut bytes);
+        bytes.extend(self.provenance.is_dispute_inherited.then_some(1));
         bytes.put_u32(crc32c::crc32c(&bytes));
         bytes
     }
@@ -112,7 +116,8 @@ impl HistoryFile {
         }
         let mut reader = Reader::new(Bytes::copy_from_slice(body.strip_prefix(MAGIC)?));
         let (cluster, incarnation) = (reader.u64().ok()?, reader.u64().ok()?);
-        let provenance = Provenance::read(&mut reader).ok()?;
+        let mut provenance = Provenance::read(&mut reader).ok()?;
+        provenance.is_dispute_inherited = reader.bool().unwrap_or(false);
         Some(HistoryFile::new(cluster, incarnation, provenance))
     }
 }

@@ -129,7 +129,7 @@ fn the_file_has_a_fixed_format_and_any_flipped_bit_is_noticed() {
     let provenance = Provenance {
         history: history(9, &[(2, 5, 10, 22)]),
         source: Some(NodeId(3)),
-        is_disputed: false,
+        ..Provenance::default()
     };
     let file = HistoryFile::new(7, 8, provenance);
     let bytes = file.encode();

@@ -43,6 +43,17 @@ pub struct HistoryStatus {
     pub is_disputed: bool,
 }
 
+/// Which state has differed from another member's.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Dispute {
+    /// The present one.
+    Present,
+    /// The present one, before a snapshot began to arrive. So it is certain to be kept when that is restored.
+    Outgoing,
+    /// An earlier one, which has been kept.
+    Inherited,
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Tracker {
@@ -61,7 +72,7 @@ pub(crate) struct Tracker {
     /// reported.
     callers: BTreeSet<NodeId>,
     /// See [`Provenance::is_disputed`].
-    is_disputed: bool,
+    dispute: Option<Dispute>,
     /// The peers that are owed an announcement.
     uninformed: BTreeSet<NodeId>,
     /// The state was copied as of this entry, so earlier comparisons say nothing about it.
@@ -80,7 +91,11 @@ impl Tracker {
         history.observe(raft);
         Tracker {
             history,
-            is_disputed: saved.is_disputed,
+            dispute: saved.is_disputed.then_some(if saved.is_dispute_inherited {
+                Dispute::Inherited
+            } else {
+                Dispute::Present
+            }),
             callers: BTreeSet::new(),
             saved: Some(saved),
             published: None,
@@ -142,6 +157,10 @@ impl Tracker {
         self.announced.contains_key(&peer)
     }
 
+    pub(crate) fn heard_peers(&self) -> impl Iterator<Item = NodeId> {
+        self.announced.keys().copied()
+    }
+
     pub(crate) fn heard(&mut self, peer: NodeId, history: History) {
         self.announced.insert(peer, history);
         self.hurry();
@@ -159,11 +178,24 @@ impl Tracker {
     }
 
     pub(crate) fn is_disputed(&self) -> bool {
-        self.is_disputed
+        self.dispute.is_some()
+    }
+
+    /// Whether the present state itself has differed.
+    pub(crate) fn has_disputed_state(&self) -> bool {
+        matches!(self.dispute, Some(Dispute::Present | Dispute::Outgoing))
+    }
+
+    /// A snapshot from the leader has replaced the state.
+    pub(crate) fn restored(&mut self, at: Index) {
+        if self.dispute == Some(Dispute::Outgoing) && at == self.copied_at {
+            self.dispute = Some(Dispute::Inherited);
+            self.hurry();
+        }
     }
 
     pub(crate) fn set_disputed(&mut self, is_disputed: bool) {
-        self.is_disputed = is_disputed;
+        self.dispute = is_disputed.then_some(Dispute::Present);
         self.hurry();
     }
 
@@ -178,6 +210,9 @@ impl Tracker {
 
     /// This member's state is about to be replaced by a copy as of this entry.
     pub(crate) fn copying(&mut self, at: Index) {
+        if self.dispute == Some(Dispute::Present) {
+            self.dispute = Some(Dispute::Outgoing);
+        }
         self.copied_at = self.copied_at.max(at);
         self.hurry();
     }
@@ -256,10 +291,12 @@ impl Tracker {
         let own = Provenance {
             history: self.history.clone(),
             source: sources.of(raft.id()),
-            is_disputed: self.is_disputed,
+            is_disputed: self.is_disputed(),
+            is_dispute_inherited: self.dispute == Some(Dispute::Inherited),
         };
         let is_saved = |saved: &Provenance| {
             (saved.source, saved.is_disputed) == (own.source, own.is_disputed)
+                && saved.is_dispute_inherited == own.is_dispute_inherited
                 && saved.history.has_same_terms(&own.history)
         };
         let has_changed = !self.saved.as_ref().is_some_and(is_saved);

@@ -78,7 +78,12 @@ impl Node {
         if let Some(tracker) = self.history.as_mut().filter(|it| at >= it.copied_at()) {
             if self.repairs.sources.of(self.raft.id()).is_some() {
                 // Either all voters have agreed, or those of two origins.
-                self.repairs.has_second_opinion = self.repairs.sources.has_two_origins(self.raft.config());
+                self.repairs.has_second_opinion = self.repairs.sources.has_two_origins(self.raft.config())
+                    && self
+                        .repairs
+                        .lineage
+                        .as_ref()
+                        .is_some_and(|it| it.has_two_origins(self.raft.config()));
             }
             self.repairs.sources.set(self.raft.id(), None);
             tracker.set_disputed(false);
@@ -97,6 +102,10 @@ impl Node {
         if let Some(tracker) = &mut self.history {
             self.repairs.sources.copy(from, self.raft.id());
             self.repairs.has_second_opinion = false;
+            let lineage = self.repairs.lineage.insert(Default::default());
+            for id in tracker.heard_peers().chain([self.raft.id()]) {
+                lineage.set(id, self.repairs.sources.of(id));
+            }
             tracker.copying(at.index);
         }
     }
@@ -133,6 +142,9 @@ impl Node {
     pub(super) fn on_announcement(&mut self, from: NodeId, provenance: Provenance) {
         if let Some(tracker) = self.history.as_mut().filter(|_| from != self.raft.id()) {
             self.repairs.sources.set(from, provenance.source);
+            if let (Some(lineage), Some(_)) = (&mut self.repairs.lineage, provenance.source) {
+                lineage.set(from, provenance.source);
+            }
             tracker.heard(from, provenance.history);
         }
     }

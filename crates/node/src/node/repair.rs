@@ -33,6 +33,9 @@ pub(super) struct Repairs {
     /// An independent copy took part in confirming the last state that this member has copied. A later comparison cannot
     /// make up for that: once all voters have agreed, their copies of one state count as independent.
     pub has_second_opinion: bool,
+    /// The sources as announced since that copy began, ignoring confirmations: another copy of the same state may announce
+    /// its confirmation before this member gets its own. `None` after a restart, which may have hidden that.
+    pub lineage: Option<Sources>,
     pub ops: Vec<RepairOp>,
     /// One of many groups does not learn its peers' feature levels. An older peer skips a report that it does not know.
     pub is_hosted: bool,
@@ -90,7 +93,7 @@ impl Node {
     #[doc(hidden)]
     pub fn disposal(&self) -> Disposal {
         // A disputed state may be the only right one, even if it has become corrupt since.
-        let is_disputed = self.history.as_ref().is_some_and(|tracker| tracker.is_disputed());
+        let is_disputed = self.history.as_ref().is_some_and(|it| it.has_disputed_state());
         let is_outvoted = self
             .repair()
             .is_some_and(|repair| !may_delete(Displaced::State(repair.damage.kind())));
