@@ -302,7 +302,7 @@ fn has(files: &[String], name: &str) -> bool {
 }
 
 /// Writes what the machine has only in memory, since the snapshot has replaced those entries in the log.
-fn flush(machine: &mut impl StateMachine) -> io::Result<()> {
+pub(crate) fn flush(machine: &mut impl StateMachine) -> io::Result<()> {
     for _ in 0..MAX_FLUSH_JOBS {
         if machine.durable() >= machine.applied().index || machine.waits_for_room() {
             break;

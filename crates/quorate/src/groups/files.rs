@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_base::disk::OUTVOTED;
 use quorate_base::{Damage, Disk, DiskFile, GroupId, NodeId};
 use quorate_node::repair::{LEDGER, Ledger};
 
@@ -45,11 +46,11 @@ impl Files {
         for name in disk.list()? {
             match owner_of(&name) {
                 Some((group, replica)) if is_in_log(group, replica) => drop(names.insert(name)),
-                Some(_) => {
+                Some(_) if !name.contains(OUTVOTED) => {
                     disk.remove(&name)?;
                     has_removed = true;
                 }
-                None => {}
+                _ => {}
             }
         }
         if has_removed {
@@ -70,9 +71,13 @@ impl Files {
 }
 
 impl ReplicaDisk {
-    /// Removes all files. That need not be durable, since the next start would remove them again.
+    /// Removes all files but outvoted states, which only an operator deletes. That need not be durable, since the next
+    /// start would remove them again.
     pub(super) fn clear(&self) -> io::Result<()> {
-        self.list()?.iter().try_for_each(|name| self.remove(name))
+        self.list()?
+            .iter()
+            .filter(|name| !name.contains(OUTVOTED))
+            .try_for_each(|name| self.remove(name))
     }
 
     /// Renames all files to those of another replica, durably.

@@ -14,7 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::replace::StateDisk;
+use crate::data_dir::replace::{StateDisk, flush};
 use crate::error::Fatal;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
@@ -161,7 +161,11 @@ async fn carry_out<S: StateMachine>(
                 Ok(replacement) => replacement,
                 Err(error) => return not_restored(machine, at, &error),
             };
-            match staging::restore(disk, waiting, |staged| machine.restore(at, staged)).await {
+            let restore = staging::restore(disk, waiting, |staged| match (&states, disposal) {
+                (None, Disposal::Keep) => restore_and_keep(&mut *machine, at, staged),
+                _ => machine.restore(at, staged),
+            });
+            match restore.await {
                 Ok(()) => restored(machine, at),
                 Err(error) => not_restored(machine, at, &error),
             }
@@ -177,6 +181,19 @@ async fn carry_out<S: StateMachine>(
         }
         FlushOp::Ledger(ledger) => Flushed::Ledger(ledger.save(disk)),
     }
+}
+
+/// Has the machine itself keep its disputed state, with the calls of a repair.
+fn restore_and_keep(machine: &mut impl StateMachine, at: LogId, staged: &mut dyn io::Read) -> io::Result<()> {
+    flush(machine)?;
+    machine.keep_damaged()?;
+    let rebuilt = machine.rebuild(at, staged);
+    rebuilt.and(machine.keep_damaged())?;
+    tracing::warn!("keeping the replaced state: its hash has differed from another replica's");
+    if let Err(error) = machine.repaired() {
+        tracing::warn!(%error, "cannot clean up after the replacement");
+    }
+    Ok(())
 }
 
 fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> {

@@ -84,3 +84,50 @@ async fn a_group_whose_replicas_are_all_damaged_is_restored() {
     .unwrap();
     assert_eq!(hosts.read(B, G1).await, [1]);
 }
+
+#[tokio::test]
+async fn a_disputed_state_survives_a_snapshot_and_the_removal_of_its_replica() {
+    let mut hosts = Hosts::start_with(&THREE, |builder| impatient(builder).log_retention(0, 0)).await;
+    done(|| hosts.on(A).create(HASHED, THREE)).await.unwrap();
+    hosts.write(C, HASHED, 1).await;
+    // Without the third hash, nobody is outvoted.
+    hosts.stop(C).await;
+    let disputed = hosts.replica(A, HASHED).await;
+    let mut events = disputed.events();
+    hosts.faults(A).set(HASHED, Fault::Diverges);
+    hosts.write(B, HASHED, 2).await;
+    replica_event(&mut events, |kind| matches!(kind, EventKind::Diverged { .. })).await;
+    hosts.faults(A).clear();
+
+    hosts.network.silence(A);
+    hosts.restart(C).await;
+    hosts.write(B, HASHED, 3).await;
+    for host in [B, C] {
+        let replica = hosts.replica(host, HASHED).await;
+        eventually(|| async {
+            commit(&replica, insert(3)).await;
+            let _ = replica.checkpoint().await;
+            replica.raft_state().await.unwrap().first_index > disputed.status().last_log.index.next()
+        })
+        .await;
+    }
+    hosts.network.reconnect(A);
+    assert_eq!(hosts.read(A, HASHED).await, [1, 2, 3]);
+
+    done(|| hosts.on(B).set_replicas(HASHED, ReplicaSet::new([B, C])))
+        .await
+        .unwrap();
+    until(|| {
+        hosts
+            .files(A, HASHED)
+            .iter()
+            .all(|name| name.ends_with("outvoted-1"))
+    })
+    .await;
+    hosts.stop(A).await;
+    hosts.restart(A).await;
+    let name = hosts.files(A, HASHED).pop().expect("the state is kept");
+    let (file, mut last) = (hosts.sites[&A].disk.open(&name, false).unwrap(), [0; 8]);
+    file.read_at(file.len().unwrap() - 8, &mut last).unwrap();
+    assert_eq!(last, u64::MAX.to_le_bytes());
+}

@@ -298,7 +298,7 @@ impl<S: StateMachine> Driver<S> {
         self.send_held(now);
         self.end_hosted_turn(now);
         self.continue_stopping(now);
-        self.machine.begin_restore(|| self.node.disposal());
+        self.begin_restore();
         self.leave_room();
         self.publish_retention();
         self.update_links();
