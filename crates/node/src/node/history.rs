@@ -83,7 +83,7 @@ impl Node {
                         .repairs
                         .lineage
                         .as_ref()
-                        .is_some_and(|it| it.has_two_origins(self.raft.config()));
+                        .is_some_and(|it| it.resolved().has_two_origins(self.raft.config()));
             }
             self.repairs.sources.set(self.raft.id(), None);
             tracker.set_disputed(false);

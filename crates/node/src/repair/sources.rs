@@ -53,6 +53,19 @@ impl Sources {
         self.set(to, Some(if is_ambiguous { NodeId::ZERO } else { source }));
     }
 
+    /// Follows each chain of copies to its start. A member may have copied a state before it heard where that came from.
+    pub(crate) fn resolved(&self) -> Sources {
+        let start = |id| {
+            let last = (0..self.0.len()).fold(id, |id, _| self.origin(id));
+            if self.origin(last) == last {
+                last
+            } else {
+                NodeId::ZERO
+            }
+        };
+        Sources(self.0.keys().map(|id| (*id, start(*id))).collect())
+    }
+
     /// Members with the same origin have one opinion.
     fn origin(&self, id: NodeId) -> NodeId {
         self.of(id).unwrap_or(id)
@@ -153,6 +166,16 @@ mod tests {
         assert_eq!(judge(5, &five, &[(9, 3), (5, 9)]), undecided);
         assert_eq!(judge(5, &five, &[(4, 9), (5, 9)]), undecided);
         assert_eq!(judge(5, &five, &[(5, 1), (5, 3)]), undecided);
+    }
+
+    #[test]
+    fn a_chain_of_copies_has_one_origin_and_a_cycle_has_none() {
+        let chains = [(1, 2), (2, 3), (4, 5), (5, 4)].map(|(id, source)| (NodeId(id), NodeId(source)));
+        let sources = Sources(chains.into()).resolved();
+        assert_eq!(
+            [1, 2, 3, 4, 5].map(|id| sources.origin(NodeId(id)).0),
+            [3, 3, 3, 0, 0]
+        );
     }
 
     #[test]
