@@ -10,7 +10,7 @@
 //! | `NAME.displaced` | The old state between two renames. After a crash it is put back, or becomes the spare. |
 //! | `NAME.spare` | No independent copy has confirmed the state that replaced it. It is empty if there was no state. |
 //! | `NAME.outvoted-N` | Only an operator deletes it. |
-//! | `wal-N.kept`, `wal-N.spare` | A segment from before a recovery, or an empty placeholder for it. |
+//! | `wal-N.kept`, `wal-N.spare` | A segment from before a recovery or a rejoin, or an empty placeholder for it. |
 //!
 //! Earlier releases ignore the first two. If they find no state, they restore the snapshot that is still staged.
 
@@ -27,7 +27,7 @@ use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 
-use super::files::{KEPT_SEGMENT, SPARE_SEGMENT, is_held_segment};
+use super::files::{KEPT_SEGMENT, SPARE_SEGMENT, is_held_segment, is_segment};
 use crate::error::StartError;
 
 /// The names of one kind of state.
@@ -161,6 +161,13 @@ impl StateDisk {
     /// Deletes the spare, keeps it for the operator, or leaves it.
     pub(crate) fn settle(&self, disposal: Disposal) -> io::Result<()> {
         let files = self.disk.list()?;
+        for file in files.iter().filter(|file| is_held_segment(file, SPARE_SEGMENT)) {
+            if self.keeps(disposal) && self.has_data(file)? {
+                keep_outvoted(&*self.disk, file, &file.replace(SPARE_SEGMENT, KEPT_SEGMENT))?;
+            } else if !self.keeps(disposal) && disposal == Disposal::Delete {
+                self.remove_spare(file)?;
+            }
+        }
         for names in &STATES {
             if has(&files, names.spare) {
                 if self.keeps(disposal) {
@@ -327,6 +334,19 @@ pub(crate) fn adopt_spare(former: &Path, dir: &Path) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// The same for the former log, which has the writes that the former state had not flushed.
+pub(crate) fn adopt_log(former: &Path, dir: &Path) -> io::Result<()> {
+    if !STATES.iter().any(|names| fs::exists(&dir.join(names.spare))) {
+        return Ok(());
+    }
+    for name in fs::list(former)? {
+        if let Some(name) = name.to_str().filter(|name| is_segment(name)) {
+            fs::rename(&former.join(name), &dir.join(format!("{name}{SPARE_SEGMENT}")))?;
+        }
+    }
+    fs::sync_dir(dir)
 }
 
 #[cfg(test)]

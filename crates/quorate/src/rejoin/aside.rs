@@ -18,7 +18,7 @@ pub use crate::data_dir::files::REPLACED;
 use crate::data_dir::files::{KEPT, Role};
 use crate::data_dir::history;
 use crate::data_dir::identity::Identity;
-use crate::data_dir::replace::adopt_spare;
+use crate::data_dir::replace::{adopt_log, adopt_spare};
 use crate::host::disk::DirDisk;
 
 /// In [`REPLACED`]: why the ID was replaced. It exists from when all files are moved until [`discard`].
@@ -215,6 +215,7 @@ pub fn discard(dir: &Path) -> io::Result<bool> {
         copy.remove(CAUSE)?;
         return copy.sync_dir().map(|()| false);
     }
+    adopt_log(&aside, dir)?;
     adopt_spare(&aside, dir)?;
     remove_data(&aside)?;
     fs::remove_dir_all(&aside)?;
