@@ -6,6 +6,7 @@ mod clients;
 mod cluster;
 mod doctor;
 mod faults;
+mod forgeries;
 mod machine;
 mod operator;
 mod reproducers;

@@ -22,7 +22,7 @@ pub use bucket::{Access, Bucket, Condition};
 pub use journal::Journal;
 pub use network::{Network, Port, Site};
 pub use process::Process;
-pub use volume::{Countdown, Tree, Volume};
+pub use volume::{Countdown, Erased, Tree, Volume};
 
 use crate::Excuse;
 use process::Life;

@@ -11,6 +11,7 @@ use quorate_replica::Caller;
 use quorate_testkit::linearizability::{Call, Op};
 
 use super::cluster::{Cluster, HOME, PATIENCE};
+use super::forgeries::Forgeries;
 use super::machine::Machine;
 use crate::Excuse;
 use crate::marker::{self, Markers};
@@ -47,6 +48,7 @@ pub struct Ledger {
     pub destroyed: RefCell<Markers>,
     /// The writes that a fault has replaced in some store.
     pub falsified: RefCell<Markers>,
+    pub forgeries: RefCell<Forgeries>,
     /// The calls on the register.
     pub calls: RefCell<Vec<Call<Bytes>>>,
     pub fork: RefCell<Option<Fork>>,

@@ -261,12 +261,15 @@ impl<'a, 'b> Faults<'a, 'b> {
                 let number =
                     machine.offline(|| falsify_store(&machine.volume, is_rare.then_some(&machine.label)));
                 machine.volume.fill(was_filled.then_some(0));
-                cluster.ledger.falsified.borrow_mut().insert(number?);
+                cluster.note_forgery(machine, number?, !is_rare);
                 machine.is_falsified.set(true);
                 machine.was_falsified.set(true);
             }
             Fault::Upgrade => machine.flags.borrow_mut().features = super::CURRENT_LEVEL,
             _ => {}
+        }
+        if fault == Fault::CorruptStore {
+            cluster.note_damaged_store(machine);
         }
         Ok(())
     }

@@ -2,6 +2,7 @@
 
 mod chosen_store;
 mod rollback;
+mod spares;
 
 use std::path::Path;
 use std::time::Duration;

@@ -11,7 +11,7 @@ use quorate_env::fs::{Directory, File, FileId, FileSystem, Lock, Metadata};
 use quorate_test_cluster::parts::disk::{Contents, Edit, Inode};
 
 use super::process::Life;
-use super::volume::{Medium, Tree, Volume};
+use super::volume::{CAPACITY, Erased, Medium, Tree, Volume};
 use crate::marker;
 
 #[derive(Clone, Debug)]
@@ -65,7 +65,7 @@ impl Mount {
     /// Changes directory entries, and notes the writes that the disk loses by that.
     fn edit(&self, edits: Vec<Edit>) -> io::Result<()> {
         let mut medium = self.changing(Change::Name)?;
-        let (dir, name, _) = edits.last().expect("an edit").clone();
+        let (dir, name, new) = edits.last().expect("an edit").clone();
         let displaced = medium
             .child(dir, &name)
             .ok()
@@ -77,9 +77,18 @@ impl Mount {
         }
         medium.journal.note(name.as_bytes());
         medium.change(edits);
+        let at = medium.journal.now();
+        medium.named.extend(new.map(|_| (at, name.clone())));
         if !markers.is_empty() {
-            markers = &markers - &medium.markers();
-            medium.erased.push((name, markers));
+            let erased = Erased {
+                file: name,
+                at,
+                last_copies: &markers - &medium.markers(),
+                markers,
+                was_replaced: new.is_some(),
+                was_disk_filled: medium.capacity != CAPACITY,
+            };
+            medium.erased.push(erased);
         }
         Ok(())
     }

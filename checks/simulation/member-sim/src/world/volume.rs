@@ -7,6 +7,7 @@ use std::io::{self, ErrorKind};
 use std::ops::{Deref, DerefMut};
 use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
+use std::time::Duration;
 
 use quorate_test_cluster::parts::disk::{Contents, Crash, Drive, Inode, Order, ROOT};
 use quorate_test_cluster::parts::rng::Rng;
@@ -16,7 +17,7 @@ use super::{Journal, World, lock};
 use crate::marker::{self, Markers};
 
 /// The size of a disk that is not limited.
-const CAPACITY: u64 = 100 << 30;
+pub(super) const CAPACITY: u64 = 100 << 30;
 
 /// A copy of a file or a directory.
 #[derive(Clone, Debug)]
@@ -57,14 +58,28 @@ impl Countdown {
     }
 }
 
+/// A file with some writes, which a process has removed.
+#[derive(Debug, Default)]
+pub struct Erased {
+    pub file: String,
+    pub at: Duration,
+    pub markers: Markers,
+    /// Those that the disk no longer has.
+    pub last_copies: Markers,
+    /// Another file has taken its name.
+    pub was_replaced: bool,
+    pub was_disk_filled: bool,
+}
+
 #[derive(Debug)]
 pub(super) struct Medium {
     drive: Drive,
     pub capacity: u64,
     pub locks: BTreeMap<Inode, Weak<Arc<Life>>>,
     pub countdown: Option<Countdown>,
-    /// The files whose removal by a process took the disk's last copy of some writes.
-    pub erased: Vec<(String, Markers)>,
+    /// When a process gave which name to a file.
+    pub named: Vec<(Duration, String)>,
+    pub erased: Vec<Erased>,
     pub journal: Arc<Journal>,
     rng: Rng,
 }
@@ -153,6 +168,7 @@ impl Volume {
             capacity: CAPACITY,
             locks: BTreeMap::new(),
             countdown: None,
+            named: Vec::new(),
             erased: Vec::new(),
             journal,
             rng,
@@ -223,8 +239,15 @@ impl Volume {
         self.medium().markers()
     }
 
-    /// The files whose removal by a process took this disk's last copy of some writes, since the last call.
-    pub fn take_erased(&self) -> Vec<(String, Markers)> {
+    /// When a process first gave this name to a file, after `since`.
+    pub fn named_after(&self, name: &str, since: Duration) -> Option<Duration> {
+        let medium = self.medium();
+        let found = medium.named.iter().find(|it| it.0 > since && it.1 == name);
+        found.map(|it| it.0)
+    }
+
+    /// The files that were erased since the last call.
+    pub fn take_erased(&self) -> Vec<Erased> {
         std::mem::take(&mut self.medium().erased)
     }
 }
