@@ -10,8 +10,12 @@ pub enum Excuse {
     NotYetCompared,
     /// A member serves a falsified value that the other stores cannot outvote.
     NotOutvoted,
-    /// A member whose store was falsified drops the log segment with the right value.
+    /// A member whose store was falsified or destroyed has the right value only in a log segment that it drops.
     LogTruncated,
+    /// A member deletes its spare with the right value, because two stores that were each falsified confirm the new one.
+    FalselyConfirmed,
+    /// An undisputed spare with the right value gives way to a later one, or on a full disk.
+    SpareGaveWay,
     /// A write went only to files that a fault had just deleted.
     DeletedFiles,
     /// A clone needs no peer that can reach its original.
@@ -35,7 +39,9 @@ impl Excuse {
             Excuse::NotYetCompared => 13,
             Excuse::NotOutvoted | Excuse::LogTruncated | Excuse::DeletedFiles => 10,
             Excuse::UnrefusableClone | Excuse::InterruptedRecovery | Excuse::LatentFault => 3,
-            Excuse::JoinedTwin | Excuse::RolledBackHalf => 1,
+            Excuse::JoinedTwin | Excuse::RolledBackHalf | Excuse::FalselyConfirmed | Excuse::SpareGaveWay => {
+                1
+            }
         };
         (4 * cases * percent / 100).clamp(1, 4 + cases * percent / 100)
     }

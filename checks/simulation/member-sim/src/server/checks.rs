@@ -6,15 +6,18 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::files;
 use quorate::rejoin::REPLACED;
 use quorate_admin::repair::RepairKind;
-use quorate_replica::{Caller, files};
+use quorate_base::disk::OUTVOTED;
+use quorate_replica::Caller;
 use quorate_testkit::linearizability::{Call, Op, is_linearizable};
 use tokio::time::sleep;
 
 use super::clients::{Fork, Read, Rows, all_keys};
 use super::cluster::{Cluster, PATIENCE, report};
 use super::faults::WRONG;
+use super::forgeries::is_spare;
 use super::machine::Machine;
 use super::serve::DATA;
 use crate::Excuse;
@@ -96,8 +99,21 @@ impl Cluster<'_> {
     /// Keys are never deleted, so a member has no reason to remove its disk's last copy of an acknowledged write.
     /// Whatever replaces a file must be complete first.
     fn check_removals(&self, machine: &Machine<'_>) -> Result<(), String> {
-        for (file, markers) in machine.volume.take_erased() {
-            let lost = &markers & &self.ledger.acknowledged.borrow();
+        for erased in machine.volume.take_erased() {
+            let mut lost = &erased.last_copies & &self.ledger.acknowledged.borrow();
+            for number in &erased.markers & &self.ledger.falsified.borrow() {
+                let excuse = self
+                    .ledger
+                    .forgeries
+                    .borrow_mut()
+                    .erase(&machine.label, &erased, number);
+                if let Some((excuse, proof)) = excuse
+                    && lost.remove(&number)
+                {
+                    self.world.excuse(excuse, proof);
+                }
+            }
+            let file = erased.file;
             if lost.is_empty() || IN_TRANSIT.contains(&&*file) {
                 continue;
             }
@@ -239,6 +255,8 @@ impl Cluster<'_> {
         compared.extend(result.compared.iter().map(|it| (it.clone(), differs(it.clone()))));
         // A clone takes part under the name of its original.
         compared.insert(machine.label.clone(), differs(machine.name()));
+        let mut forgeries = self.ledger.forgeries.borrow_mut();
+        forgeries.differed.extend(result.different.iter().cloned());
         Ok(())
     }
 
@@ -282,7 +300,10 @@ impl Cluster<'_> {
         if is_healthy {
             rows = read(&self.members[0], Read::Linearizable).await?;
         }
+        let is_falsified = |number: &u32| rows.get(number).is_some_and(|value| is_wrong(value));
+        let mut was_disputed = !ledger.forgeries.borrow().differed.is_empty();
         for machine in self.all_machines() {
+            self.check_removals(&machine)?;
             let is_member = self.members.iter().any(|member| Rc::ptr_eq(member, &machine));
             if !is_healthy || !is_member {
                 present.extend(machine.volume.markers());
@@ -303,15 +324,30 @@ impl Cluster<'_> {
                 .await
                 .ok_or("a healthy member gives no report")?
                 .kept;
-            // By repair rule 13, a spare is kept without a report.
+            was_disputed |= kept.iter().any(|kept| kept.path.contains(OUTVOTED));
+            let is_reported = |name: &str| kept.iter().any(|kept| kept.path.ends_with(name));
             let is_kept = |name: &str| {
-                [REPLACED, "store.spare"].contains(&name) || kept.iter().any(|kept| kept.path.ends_with(name))
+                name == REPLACED
+                    || is_reported(name)
+                    || is_reported(&format!("{name}{}", files::KEPT_SEGMENT))
             };
-            let data = machine.volume.copy(DATA);
-            present.extend(data.iter().flat_map(|data| data.markers(&is_kept)));
+            let Some(data) = machine.volume.copy(DATA) else {
+                continue;
+            };
+            present.extend(data.markers(&is_kept));
+            // By repair rule 13, only an undisputed store is kept without a report, in case its replacement is wrong.
+            if !ledger.forgeries.borrow().differed.contains(&machine.label) {
+                present.extend(data.markers(&is_spare).into_iter().filter(is_falsified));
+            }
         }
         let served: Markers = rows.values().filter_map(|value| marker::parse(value)).collect();
-        let lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
+        let mut lost = &(&(&acknowledged - &ledger.destroyed.borrow()) - &present) - &served;
+        for number in &lost & &ledger.falsified.borrow() {
+            if let Some((excuse, proof)) = ledger.forgeries.borrow().release_of(number) {
+                self.world.excuse(excuse, proof);
+                lost.remove(&number);
+            }
+        }
         if !lost.is_empty() {
             return Err(format!(
                 "the acknowledged writes {lost:?} survived the faults, but are neither served nor kept"
@@ -322,11 +358,11 @@ impl Cluster<'_> {
         }
         let missing = &at_home - &served;
         if is_healthy && !missing.is_empty() {
-            let is_falsified = |number| rows.get(number).is_some_and(|value| is_wrong(value));
-            if self.voters().len() == 2 && missing.iter().all(is_falsified) {
+            // A store that lags or is damaged cannot be compared before a copy replaces it.
+            if (self.voters().len() == 2 || !was_disputed) && missing.iter().all(is_falsified) {
                 self.world.excuse(
                     Excuse::NotOutvoted,
-                    format!("one of two voters has copied {missing:?} from the other"),
+                    format!("all voters have copied {missing:?} from one store"),
                 );
             } else {
                 let what =

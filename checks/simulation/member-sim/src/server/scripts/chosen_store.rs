@@ -22,12 +22,26 @@ fn new_members_get_the_chosen_store_and_the_log_is_kept_only_if_it_differs() {
                 machine.kill();
                 machine.replace_data(None);
             }
+            // A copy of the log would not fit.
+            source.volume.fill(Some(64 << 10));
             cluster.recover_offline(source, false).await?;
+            source.volume.fill(None);
             cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
             cluster.compare().await;
             assert!(!world.journal.mentions("the members' stores differ"));
-            let is_kept = source.volume.list(DATA).contains(&"quorate-kept-1".into());
+            let is_kept = source
+                .volume
+                .list(DATA)
+                .contains(&"wal-0000000000000001.kept".into());
             assert_eq!(is_kept, has_diverged);
+            if has_diverged {
+                // The segment also outlasts the ID whose log it belongs to.
+                source.flags.borrow_mut().auto_rejoin = true;
+                source.flags.borrow_mut().recover_from = None;
+                cluster.check_end(true).await?;
+                super::restart_without_identity(source);
+                cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+            }
             cluster.check_end(true).await
         });
         let serves_it = run.excuses.remove(&crate::Excuse::NotOutvoted).is_some();
