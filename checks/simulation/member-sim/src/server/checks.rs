@@ -359,7 +359,10 @@ impl Cluster<'_> {
         let missing = &at_home - &served;
         if is_healthy && !missing.is_empty() {
             // A store that lags or is damaged cannot be compared before a copy replaces it.
-            if (self.voters().len() == 2 || !was_disputed) && missing.iter().all(is_falsified) {
+            let is_unopposed = self.voters().len() == 2 || !was_disputed;
+            if (is_unopposed || ledger.forgeries.borrow().has_silent_copies)
+                && missing.iter().all(is_falsified)
+            {
                 self.world.excuse(
                     Excuse::NotOutvoted,
                     format!("all voters have copied {missing:?} from one store"),

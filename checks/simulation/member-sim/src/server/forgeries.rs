@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate::files;
+use quorate_node::history::HISTORY_LEVEL;
 
 use super::cluster::Cluster;
 use super::machine::Machine;
@@ -26,6 +27,8 @@ pub struct Forgeries {
     alike: Vec<Forgery>,
     /// The members that have differed in a comparison since the last forgery. Their stores must not become spares.
     pub differed: BTreeSet<String>,
+    /// At a forgery, some voter ran a release that does not say whether its store is a copy.
+    pub has_silent_copies: bool,
     /// Why a member has a write at most in its log.
     released: BTreeMap<(u32, String), (Excuse, String)>,
 }
@@ -88,6 +91,10 @@ impl Cluster<'_> {
         self.ledger.falsified.borrow_mut().insert(number);
         let mut forgeries = self.ledger.forgeries.borrow_mut();
         forgeries.differed.clear();
+        forgeries.has_silent_copies |= self
+            .voters()
+            .iter()
+            .any(|it| it.flags.borrow().features < HISTORY_LEVEL);
         forgeries.alike.extend(is_usual.then(|| Forgery {
             label: machine.label.clone(),
             volume: machine.volume.clone(),

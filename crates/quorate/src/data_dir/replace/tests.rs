@@ -252,3 +252,21 @@ fn a_dropped_segment_fills_its_placeholder_and_only_a_spare_one_gives_way() {
         assert_eq!(write(3).is_ok(), suffix == SPARE_SEGMENT);
     }
 }
+
+#[test]
+fn the_log_of_a_former_id_shares_the_fate_of_the_spare() {
+    for (disposal, expected) in [
+        (Spare, Some(".spare")),
+        (Keep, Some(".kept.outvoted-1")),
+        (Delete, None),
+    ] {
+        let (former, dir, segment) = (TempDir::new(), TempDir::new(), "wal-0000000000000001");
+        std::fs::write(former.path().join(segment), "unflushed").unwrap();
+        std::fs::write(dir.path().join("store.spare"), "").unwrap();
+        adopt_log(former.path(), dir.path()).unwrap();
+        let disk = StateDisk::new(Arc::new(crate::DirDisk::open(dir.path()).unwrap()));
+        disk.settle(disposal).unwrap();
+        let files = disk.list().unwrap();
+        assert_eq!(files.iter().find_map(|name| name.strip_prefix(segment)), expected);
+    }
+}
