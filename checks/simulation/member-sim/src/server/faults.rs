@@ -270,6 +270,9 @@ impl<'a, 'b> Faults<'a, 'b> {
         }
         if fault == Fault::CorruptStore {
             cluster.note_damaged_store(machine);
+        } else if matches!(fault, Fault::Wiped | Fault::RolledBack) {
+            let mut forgeries = cluster.ledger.forgeries.borrow_mut();
+            forgeries.differed.remove(&machine.label);
         }
         Ok(())
     }
