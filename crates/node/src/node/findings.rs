@@ -58,7 +58,13 @@ impl Node {
             Finding::Confirmed if at >= tracker.copied_at() => {
                 if sources.of(me).is_some() {
                     // Either all voters have agreed, or those of two origins.
-                    self.repairs.has_second_opinion = sources.has_two_origins(self.raft.config(), |_| true);
+                    // A peer that has announced nothing, like an earlier release, may have a copy of any state.
+                    let is_known = |id| id == me || tracker.has_heard(id);
+                    self.repairs.has_second_opinion = self
+                        .repairs
+                        .lineage
+                        .as_ref()
+                        .is_some_and(|it| it.resolved().has_two_origins(self.raft.config(), is_known));
                 }
                 sources.set(me, None);
                 tracker.set_disputed(false);

@@ -56,6 +56,10 @@ impl Node {
         if let Some(tracker) = &mut self.history {
             self.repairs.sources.copy(from, self.raft.id());
             self.repairs.has_second_opinion = false;
+            let lineage = self.repairs.lineage.insert(Default::default());
+            for id in tracker.heard_peers().chain([self.raft.id()]) {
+                lineage.set(id, self.repairs.sources.of(id));
+            }
             tracker.copying(at.index);
         }
     }
@@ -92,6 +96,9 @@ impl Node {
     pub(super) fn on_announcement(&mut self, from: NodeId, provenance: Provenance) {
         if let Some(tracker) = self.history.as_mut().filter(|_| from != self.raft.id()) {
             self.repairs.sources.set(from, provenance.source);
+            if let (Some(lineage), Some(_)) = (&mut self.repairs.lineage, provenance.source) {
+                lineage.set(from, provenance.source);
+            }
             tracker.heard(from, provenance.history);
         }
     }

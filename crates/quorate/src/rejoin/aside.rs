@@ -18,7 +18,7 @@ pub use crate::data_dir::files::REPLACED;
 use crate::data_dir::files::{KEPT, Role};
 use crate::data_dir::history;
 use crate::data_dir::identity::Identity;
-use crate::data_dir::replace::adopt_spare;
+use crate::data_dir::replace::{adopt_log, adopt_spare};
 use crate::host::disk::DirDisk;
 
 /// In [`REPLACED`]: why the ID was replaced. It exists from when all files are moved until [`discard`].
@@ -155,6 +155,8 @@ fn content(disk: &DirDisk, names: &[String], found: &Found, cluster: u64) -> Con
     let is_unused = !has(FILE) && (was_started || has(JOINING));
     match last {
         _ if found.is_mismatched => Content::Foreign,
+        // A recovery has kept segments of this log.
+        _ if names.iter().any(|name| Role::Kept.includes(name)) => Content::Foreign,
         Some(last) if last.index.0 == 0 && is_unused => Content::Nothing,
         _ if found.cluster != Some(cluster) => Content::Foreign,
         Some(last) if last.index.0 > 0 => Content::EndsAt(last),
@@ -224,6 +226,7 @@ pub fn discard(dir: &Path) -> io::Result<bool> {
         copy.remove(CAUSE)?;
         return copy.sync_dir().map(|()| false);
     }
+    adopt_log(&aside, dir)?;
     adopt_spare(&aside, dir)?;
     remove_data(&aside)?;
     fs::remove_dir_all(&aside)?;

@@ -3,6 +3,7 @@
 mod advice;
 mod chosen_store;
 mod rollback;
+mod spares;
 
 use std::path::Path;
 use std::time::Duration;

@@ -234,3 +234,39 @@ fn a_history_that_cannot_be_saved_still_tells_a_copy_from_a_dispute() {
         assert_eq!(HistoryFile::may_be_disputed(&*medium.shared()), is_disputed);
     }
 }
+
+#[test]
+fn a_dropped_segment_fills_its_placeholder_and_only_a_spare_one_gives_way() {
+    let segment = "wal-0000000000000001";
+    for suffix in [KEPT_SEGMENT, SPARE_SEGMENT] {
+        let held = format!("{segment}{suffix}");
+        let medium = MemDisk::of(&[(held.clone(), Vec::new())].into());
+        let disk = StateDisk::offline(medium.shared());
+        let write = |byte| disk.open(segment, true)?.write_at(0, &vec![byte; 64 << 10]);
+        // The second segment is that of a later log.
+        for byte in [1, 2] {
+            write(byte).and_then(|()| disk.remove(segment)).unwrap();
+            assert_eq!((medium.files().len(), medium.files()[&held][0]), (1, 1));
+        }
+        medium.set_capacity(Some(96 << 10));
+        assert_eq!(write(3).is_ok(), suffix == SPARE_SEGMENT);
+    }
+}
+
+#[test]
+fn the_log_of_a_former_id_shares_the_fate_of_the_spare() {
+    for (disposal, expected) in [
+        (Spare, Some(".spare")),
+        (Keep, Some(".kept.outvoted-1")),
+        (Delete, None),
+    ] {
+        let (former, dir, segment) = (TempDir::new(), TempDir::new(), "wal-0000000000000001");
+        std::fs::write(former.path().join(segment), "unflushed").unwrap();
+        std::fs::write(dir.path().join("store.spare"), "").unwrap();
+        adopt_log(former.path(), dir.path()).unwrap();
+        let disk = StateDisk::new(Arc::new(crate::DirDisk::open(dir.path()).unwrap()));
+        disk.settle(disposal).unwrap();
+        let files = disk.list().unwrap();
+        assert_eq!(files.iter().find_map(|name| name.strip_prefix(segment)), expected);
+    }
+}
