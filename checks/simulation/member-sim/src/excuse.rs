@@ -10,7 +10,7 @@ pub enum Excuse {
     NotYetCompared,
     /// A member serves a falsified value that the other stores cannot outvote.
     NotOutvoted,
-    /// A member whose store was falsified or destroyed has the right value only in a log segment that it drops.
+    /// A member whose store was falsified drops the log segment with the right value.
     LogTruncated,
     /// A member deletes its spare with the right value, because two stores that were each falsified confirm the new one.
     FalselyConfirmed,

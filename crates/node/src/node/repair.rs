@@ -144,6 +144,8 @@ impl Node {
         if damage.kind() == DamageKind::Diverged {
             self.dispute_state();
         }
+        // An earlier confirmation says nothing about the state that will replace this one.
+        self.repairs.has_second_opinion = false;
         self.repairs
             .target
             .as_mut()

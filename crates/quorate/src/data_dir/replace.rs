@@ -10,7 +10,7 @@
 //! | `NAME.displaced` | The old state between two renames. After a crash it is put back, or becomes the spare. |
 //! | `NAME.spare` | No independent copy has confirmed the state that replaced it. It is empty if there was no state. |
 //! | `NAME.outvoted-N` | Only an operator deletes it. |
-//! | `wal-N.kept`, `wal-N.spare` | A segment from before a recovery or a rejoin, or an empty placeholder for it. |
+//! | `wal-N.kept`, `wal-N.spare` | A segment from before a recovery, rejoin or repair, or an empty placeholder for it. |
 //!
 //! Earlier releases ignore the first two. If they find no state, they restore the snapshot that is still staged.
 
@@ -162,9 +162,14 @@ impl StateDisk {
     pub(crate) fn settle(&self, disposal: Disposal) -> io::Result<()> {
         let files = self.disk.list()?;
         for file in files.iter().filter(|file| is_held_segment(file, SPARE_SEGMENT)) {
-            if self.keeps(disposal) && self.has_data(file)? {
-                keep_outvoted(&*self.disk, file, &file.replace(SPARE_SEGMENT, KEPT_SEGMENT))?;
-            } else if !self.keeps(disposal) && disposal == Disposal::Delete {
+            let kept = file.replace(SPARE_SEGMENT, KEPT_SEGMENT);
+            if self.keeps(disposal) {
+                if !has(&files, &kept) {
+                    self.rename_durably(file, &kept)?;
+                } else if self.has_data(file)? {
+                    keep_outvoted(&*self.disk, file, &kept)?;
+                }
+            } else if disposal == Disposal::Delete {
                 self.remove_spare(file)?;
             }
         }
@@ -185,6 +190,17 @@ impl StateDisk {
             }
         }
         Ok(())
+    }
+
+    /// Makes the log a part of the spare. A damaged state cannot flush, so some of its writes may be only there.
+    pub(crate) fn hold_log(&self) -> io::Result<()> {
+        for segment in self.disk.list()?.iter().filter(|name| is_segment(name)) {
+            match self.disk.open(&format!("{segment}{SPARE_SEGMENT}"), true) {
+                Err(error) if !is_full(&error) => return Err(error),
+                _ => {}
+            }
+        }
+        self.disk.sync_dir()
     }
 
     /// Takes over the damaged state after its repair has ended. A state that `was_missing` is blank or outdated, and so

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_base::disk::is_full;
-use quorate_base::{Damage, Disk, Job, LogId, StateMachine};
+use quorate_base::{Damage, DamageKind, Disk, Job, LogId, StateMachine};
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 use quorate_node::repair::{Ledger, RepairEvent};
@@ -179,7 +179,15 @@ async fn carry_out<S: StateMachine>(
             let settled = states.map_or(Ok(()), |it| it.settle(disposal));
             Flushed::History(file.save(disk).and(settled))
         }
-        FlushOp::Ledger(ledger) => Flushed::Ledger(ledger.save(disk)),
+        FlushOp::Ledger(ledger) => {
+            let is_unreadable = ledger
+                .damage()
+                .is_some_and(|it| it.kind() != DamageKind::Diverged);
+            let held = states
+                .filter(|_| is_unreadable)
+                .map_or(Ok(()), |it| it.hold_log());
+            Flushed::Ledger(ledger.save(disk).and(held))
+        }
     }
 }
 

@@ -101,7 +101,8 @@ impl Cluster<'_> {
     fn check_removals(&self, machine: &Machine<'_>) -> Result<(), String> {
         for erased in machine.volume.take_erased() {
             let mut lost = &erased.last_copies & &self.ledger.acknowledged.borrow();
-            for number in &erased.markers & &self.ledger.falsified.borrow() {
+            let given_up = self.ledger.forgeries.borrow().given_up(&machine.label, &erased);
+            for number in &given_up & &self.ledger.falsified.borrow() {
                 let excuse = self
                     .ledger
                     .forgeries
@@ -337,7 +338,13 @@ impl Cluster<'_> {
             present.extend(data.markers(&is_kept));
             // By repair rule 13, only an undisputed store is kept without a report, in case its replacement is wrong.
             if !ledger.forgeries.borrow().differed.contains(&machine.label) {
-                present.extend(data.markers(&is_spare).into_iter().filter(is_falsified));
+                let names = machine.volume.list(DATA);
+                let is_held = |name: &str| {
+                    is_spare(name)
+                        || files::is_segment(name)
+                            && names.contains(&format!("{name}{}", files::SPARE_SEGMENT))
+                };
+                present.extend(data.markers(&is_held).into_iter().filter(is_falsified));
             }
         }
         let served: Markers = rows.values().filter_map(|value| marker::parse(value)).collect();

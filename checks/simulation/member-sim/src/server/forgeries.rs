@@ -11,6 +11,7 @@ use super::cluster::Cluster;
 use super::machine::Machine;
 use super::serve::DATA;
 use crate::Excuse;
+use crate::marker::Markers;
 use crate::world::{Erased, Volume};
 
 /// A fault has written the usual wrong value into a store.
@@ -29,6 +30,8 @@ pub struct Forgeries {
     pub differed: BTreeSet<String>,
     /// At a forgery, some voter ran a release that does not say whether its store is a copy.
     pub has_silent_copies: bool,
+    /// The writes that damage to its store has left only in each member's log.
+    only_in_log: BTreeMap<String, Markers>,
     /// Why a member has a write at most in its log.
     released: BTreeMap<(u32, String), (Excuse, String)>,
 }
@@ -67,6 +70,15 @@ impl Forgeries {
             .then(|| (Excuse::SpareGaveWay, format!("{what}, {why}")))
     }
 
+    /// The writes that a member gives up with this file. A placeholder is empty, and stands for its segment.
+    pub fn given_up(&self, label: &str, erased: &Erased) -> Markers {
+        let holds_log = files::is_held_segment(&erased.file, files::SPARE_SEGMENT) && !erased.was_replaced;
+        match self.only_in_log.get(label) {
+            Some(writes) if holds_log => writes | &erased.markers,
+            _ => erased.markers.clone(),
+        }
+    }
+
     /// Notes that a member has erased a file with this falsified write. Returns the excuse, if there is one.
     pub fn erase(&mut self, label: &str, erased: &Erased, number: u32) -> Option<(Excuse, String)> {
         let key = (number, label.to_owned());
@@ -103,17 +115,16 @@ impl Cluster<'_> {
         }));
     }
 
-    /// A fault has damaged this store. No spare can have the writes that its file now lacks.
+    /// A fault has damaged this store.
     pub fn note_damaged_store(&self, machine: &Machine<'_>) {
         let Some(data) = machine.volume.copy(DATA).filter(|_| !machine.is_falsified.get()) else {
             return;
         };
-        let (label, mut forgeries) = (&machine.label, self.ledger.forgeries.borrow_mut());
-        for number in &data.markers(&files::is_segment) - &data.markers(&|name| !files::is_segment(name)) {
-            let proof = format!("the damage to the store of {label} has left write {number} only in its log");
-            forgeries
-                .released
-                .insert((number, label.clone()), (Excuse::LogTruncated, proof));
-        }
+        let writes = &data.markers(&files::is_segment) - &data.markers(&|name| !files::is_segment(name));
+        let only_in_log = &mut self.ledger.forgeries.borrow_mut().only_in_log;
+        only_in_log
+            .entry(machine.label.clone())
+            .or_default()
+            .extend(writes);
     }
 }

@@ -70,6 +70,7 @@ impl Mount {
             .child(dir, &name)
             .ok()
             .and_then(|inode| medium.files.get(&inode));
+        let is_file = displaced.is_some();
         let mut markers = displaced.map(marker::find).unwrap_or_default();
         // A process can still work in a directory that a fault has deleted.
         if !markers.is_empty() {
@@ -79,11 +80,12 @@ impl Mount {
         medium.change(edits);
         let at = medium.journal.now();
         medium.named.extend(new.map(|_| (at, name.clone())));
-        if !markers.is_empty() {
+        if is_file {
+            let left = (!markers.is_empty()).then(|| medium.markers());
             let erased = Erased {
                 file: name,
                 at,
-                last_copies: &markers - &medium.markers(),
+                last_copies: &markers - &left.unwrap_or_default(),
                 markers,
                 was_replaced: new.is_some(),
                 was_disk_filled: medium.capacity != CAPACITY,

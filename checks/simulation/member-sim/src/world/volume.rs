@@ -58,7 +58,7 @@ impl Countdown {
     }
 }
 
-/// A file with some writes, which a process has removed.
+/// A file that a process has removed.
 #[derive(Debug, Default)]
 pub struct Erased {
     pub file: String,

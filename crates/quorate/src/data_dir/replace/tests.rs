@@ -255,11 +255,7 @@ fn a_dropped_segment_fills_its_placeholder_and_only_a_spare_one_gives_way() {
 
 #[test]
 fn the_log_of_a_former_id_shares_the_fate_of_the_spare() {
-    for (disposal, expected) in [
-        (Spare, Some(".spare")),
-        (Keep, Some(".kept.outvoted-1")),
-        (Delete, None),
-    ] {
+    for (disposal, expected) in [(Spare, Some(".spare")), (Keep, Some(".kept")), (Delete, None)] {
         let (former, dir, segment) = (TempDir::new(), TempDir::new(), "wal-0000000000000001");
         std::fs::write(former.path().join(segment), "unflushed").unwrap();
         std::fs::write(dir.path().join("store.spare"), "").unwrap();
@@ -268,5 +264,19 @@ fn the_log_of_a_former_id_shares_the_fate_of_the_spare() {
         disk.settle(disposal).unwrap();
         let files = disk.list().unwrap();
         assert_eq!(files.iter().find_map(|name| name.strip_prefix(segment)), expected);
+    }
+}
+
+#[test]
+fn the_log_of_a_damaged_state_outlives_its_truncation_until_a_confirmation() {
+    for (disposal, expected) in [(Spare, Some(".spare")), (Keep, Some(".kept")), (Delete, None)] {
+        let segment = "wal-0000000000000001";
+        let medium = MemDisk::of(&[(segment.to_owned(), b"unflushed".to_vec())].into());
+        let disk = StateDisk::new(medium.shared());
+        disk.hold_log().unwrap();
+        disk.retire_damaged(disposal, false).unwrap();
+        disk.remove(segment).unwrap();
+        let expected = expected.map(|suffix| (format!("{segment}{suffix}"), b"unflushed".to_vec()));
+        assert_eq!(medium.files(), expected.into_iter().collect());
     }
 }
