@@ -88,7 +88,7 @@ def delete_store(directory: Path, rng: random.Random) -> str:
 
 def last_frame(directory: Path) -> tuple[Path, int]:
     """The log segment that is being written, and the offset of its last frame."""
-    for segment in sorted(directory.glob("wal-0*"), reverse=True):
+    for segment in sorted(directory.glob("wal-" + "?" * 16), reverse=True):
         data = segment.read_bytes()
         for offset in reversed(range(SECTOR, len(data), SECTOR)):
             if data.startswith(FRAME_MAGIC, offset):

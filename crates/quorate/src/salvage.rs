@@ -279,7 +279,8 @@ pub fn salvage_on<S: StateMachine>(
             .try_for_each(|name| disk.remove(name))?;
         Boots::make(&*disk, identity.incarnation())?;
         identity.replace_cluster(&*disk, cluster, first, &mut random)?;
-        Marker::remove(&*disk).map(|()| cluster)
+        Marker::remove(&*disk)?;
+        files::fill_placeholders(&*disk).map(|()| cluster)
     };
     let cluster = finish().map_err(cannot_write())?;
     Ok(Salvaged { cluster, report })

@@ -338,6 +338,9 @@ fn as_log(file: &Path, dir: PathBuf) -> io::Result<Option<PathBuf>> {
             // The member's log still uses it.
             Some(segment) if data.join(segment).exists() => link(segment, segment)?,
             None if name == "identity" || name == "boots" => link(&name, &name)?,
+            None if name == format!("{STORE}{suffix}") && fs::metadata(data.join(&name))?.len() > 0 => {
+                link(&name, STORE)?
+            }
             _ => {}
         }
     }

@@ -135,7 +135,9 @@ fn shortage(dir: &Path, names: &[String], demand: Demand, free: u64) -> String {
         needed if needed > free => format!("about {}", size(needed)),
         _ => "twice the size of the other members' stores".to_owned(),
     };
-    let (segments, others): (Vec<_>, Vec<_>) = names.iter().partition(|name| name.starts_with("wal-"));
+    let (segments, others): (Vec<_>, Vec<_>) = names
+        .iter()
+        .partition(|name| name.starts_with("wal-") && !is_kept(dir, name));
     let mut items = vec![(segments.into_iter().map(|name| of(name)).sum(), LOG.to_owned())];
     items.extend(others.into_iter().map(|name| {
         let note = if is_kept(dir, name) { " (kept data)" } else { "" };

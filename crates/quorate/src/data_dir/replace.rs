@@ -108,9 +108,25 @@ impl StateDisk {
     pub(crate) fn recover(&self) {
         let disposal = Disposal::of(HistoryFile::may_be_disputed(&*self.disk), false);
         self.note(disposal);
-        if let Err(error) = self.settle(disposal) {
+        if let Err(error) = self.settle(disposal).and_then(|()| self.remove_orphans()) {
             tracing::warn!(%error, "cannot rename the state that a snapshot has replaced");
         }
+    }
+
+    /// Removes the placeholders whose segments are gone, as after a rollback to an earlier release.
+    fn remove_orphans(&self) -> io::Result<()> {
+        let files = self.disk.list()?;
+        for file in &files {
+            if let Some(segment) = file.strip_suffix(KEPT_SEGMENT).or(file.strip_suffix(SPARE_SEGMENT))
+                && is_segment(segment)
+                // A salvage gives it a prefix.
+                && !files.iter().any(|it| it.ends_with(segment))
+                && !self.has_data(file)?
+            {
+                self.disk.remove(file)?;
+            }
+        }
+        Ok(())
     }
 
     /// Protects the spare from the moment of a dispute, since the flusher may be busy for a long time.

@@ -46,13 +46,17 @@ pub(super) fn set_aside(
         return Ok(());
     };
     let (root, aside) = (DirDisk::open(dir)?, dir.join(REPLACED));
-    let mut names = list(dir)?;
     // An outvoted state is kept whatever becomes of the rest.
     let is_moved =
         |name: &str| name != "LOCK" && !name.contains(OUTVOTED) && owns(name) && !fs::is_dir(&dir.join(name));
-    names.retain(|name| has_files && is_moved(name));
-    // Without its identity, earlier releases would take the directory for another program's.
-    names.sort_by_key(|name| (name == "identity", name == "boots"));
+    let movable = || {
+        let mut names = list(dir)?;
+        names.retain(|name| has_files && is_moved(name));
+        // Without its identity, earlier releases would take the directory for another program's.
+        names.sort_by_key(|name| (name == "identity", name == "boots"));
+        Ok::<_, io::Error>(names)
+    };
+    let mut names = movable()?;
 
     // After a crash only a part of the files is left here, so the first attempt's decision stands.
     let resumes = fs::exists(&aside.join(MOVING));
@@ -76,7 +80,9 @@ pub(super) fn set_aside(
         } else if has_log(&aside)? && !has_caught_up(&root, content, &aside) {
             keep(&aside, dir)?;
         } else {
+            adopt_log(&aside, dir)?;
             adopt_spare(&aside, dir)?;
+            names = movable()?;
             remove_data(&aside)?;
             fs::remove_dir_all(&aside)?;
         }
@@ -127,7 +133,7 @@ fn keep(aside: &Path, dir: &Path) -> io::Result<()> {
 fn has_caught_up(root: &DirDisk, content: Content, aside: &Path) -> bool {
     let needed = read_proof(aside).and_then(|proof| proof.provenance.history.last());
     matches!((content, needed), (Content::EndsAt(last), Some(needed)) if last.index >= needed.index)
-        && quorate_wal::inspect(root, &mut |_| ()).is_ok()
+        && matches!(quorate_wal::inspect(root, &mut |_| ()), Ok(Ok(())))
 }
 
 fn read_proof(aside: &Path) -> Option<HistoryFile> {

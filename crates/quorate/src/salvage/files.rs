@@ -8,7 +8,7 @@ use std::sync::Arc;
 use quorate_base::disk::replace_file;
 use quorate_base::{Disk, DiskFile};
 
-use crate::data_dir::files::{SET_ASIDE, is_segment};
+use crate::data_dir::files::{KEPT_SEGMENT, SET_ASIDE, is_segment};
 use crate::error::StartError;
 
 const MARKER: &str = "quorate-salvaging";
@@ -96,6 +96,23 @@ impl Marker {
         };
         moved.write(disk).map(|()| moved)
     }
+}
+
+/// Gives the segments that a recovery has kept their final names. The next salvage would otherwise delete them.
+pub(super) fn fill_placeholders(disk: &dyn Disk) -> io::Result<()> {
+    let names = disk.list()?;
+    for name in &names {
+        if let Some(kept) = name
+            .strip_prefix(SET_ASIDE)
+            .map(|it| format!("{it}{KEPT_SEGMENT}"))
+            && names.contains(&kept)
+            && disk.open(&kept, false)?.is_empty()?
+        {
+            disk.rename(name, &kept)?;
+            disk.sync_dir()?;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses a directory whose salvage has not finished.

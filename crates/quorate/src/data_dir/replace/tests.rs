@@ -280,3 +280,15 @@ fn the_log_of_a_damaged_state_outlives_its_truncation_until_a_confirmation() {
         assert_eq!(medium.files(), expected.into_iter().collect());
     }
 }
+
+#[test]
+fn a_start_removes_only_the_placeholders_that_can_never_be_filled() {
+    let files = [("1.kept", "data"), ("2.kept", ""), ("3", "data"), ("3.kept", "")];
+    let mut files = files
+        .map(|(end, data)| (format!("wal-{:015}{end}", 0), data.into()))
+        .into();
+    let medium = MemDisk::of(&files);
+    StateDisk::new(medium.shared()).recover();
+    files.remove("wal-0000000000000002.kept").unwrap();
+    assert_eq!(medium.files(), files);
+}
