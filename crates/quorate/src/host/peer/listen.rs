@@ -285,8 +285,9 @@ impl Listener {
         let answered = match &hello {
             Ok(hello) if hello.is_inquiry() => self.welcome(hello, certificate.as_ref()).map(Answer::Welcome),
             Ok(hello) => self
-                .admit(hello, certificate.as_ref())
+                .admit(hello, certificate.as_ref(), stream)
                 .await
+                .map_err(gone)?
                 .map(|()| Answer::Accepted),
             Err(refusal) => Err(*refusal),
         };
@@ -342,17 +343,34 @@ impl Listener {
     }
 
     /// Whether this dialler, whose greeting has passed [`Links::check`], is accepted. If so, that is recorded.
-    async fn admit(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<(), Refusal> {
-        self.links.check_certificate(hello, certificate, &self.myself)?;
-        Lane::from_byte(hello.lane).ok_or(Refusal::Lane)?;
-        if self.is_clone(hello).await {
-            let (id, boot) = (hello.from, hello.boot);
-            return Err(Refusal::Duplicate { id, boot });
+    /// The outer error says that it has not waited for the answer.
+    async fn admit(
+        &self,
+        hello: &Hello,
+        certificate: Option<&Certificate>,
+        stream: &mut Box<dyn Stream>,
+    ) -> io::Result<Result<(), Refusal>> {
+        let checked = self.links.check_certificate(hello, certificate, &self.myself);
+        if let Err(refusal) = checked.and(Lane::from_byte(hello.lane).ok_or(Refusal::Lane)) {
+            return Ok(Err(refusal));
         }
-        self.known_peers.admit(hello.from, hello).await?;
+        // While this member tries to reach a clone's original, another may succeed and stop the clone. A record of
+        // the clone's start would then evict the original, although the clone has never taken part.
+        let is_clone = tokio::select! {
+            biased;
+            is_clone = self.is_clone(hello) => is_clone,
+            read = stream.read_u8() => return read.and(Ok(Err(Refusal::NotAPeer))),
+        };
+        if is_clone {
+            let (id, boot) = (hello.from, hello.boot);
+            return Ok(Err(Refusal::Duplicate { id, boot }));
+        }
         let (peer, features) = (hello.from, hello.features);
-        (self.reports)(Report::Events(vec![Event::Met { peer, features }]));
-        Ok(())
+        let admitted = self.known_peers.admit(peer, hello).await;
+        if admitted.is_ok() {
+            (self.reports)(Report::Events(vec![Event::Met { peer, features }]));
+        }
+        Ok(admitted)
     }
 
     /// Reads until the connection ends. An error is worth a complaint.
