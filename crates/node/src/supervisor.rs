@@ -115,6 +115,30 @@ impl Supervisor {
         view.config.voters.len() == 1 && is_displaced && !self.request.as_ref().is_some_and(is_requested)
     }
 
+    /// Where the original would run if this source of a recovery were a clone: at those of its addresses in the log
+    /// that are not `configured`.
+    pub fn former_addresses(&self, configured: &[String]) -> Vec<String> {
+        let logged = self
+            .source
+            .iter()
+            .flat_map(|it| describe(&it.view.config, it.view.member).addresses);
+        logged.filter(|address| !configured.contains(address)).collect()
+    }
+
+    /// Whether a reply from such an address shows another process that can carry out the recovery, or has done so.
+    pub fn is_original(&self, reply: &Reply) -> bool {
+        let own = &self.applicant;
+        match reply {
+            Reply::Waiting(other) => {
+                (other.cluster, other.former) == (own.cluster, own.former)
+                    && other.nonce != own.nonce
+                    && other.last >= own.last
+            }
+            Reply::Member(view) => is_successor(&view.config, own.cluster),
+            _ => false,
+        }
+    }
+
     /// Whether a survey need not wait for further replies after this one.
     pub fn ends_survey(&self, view: &View) -> bool {
         view.leads

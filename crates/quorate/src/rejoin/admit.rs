@@ -49,6 +49,7 @@ impl Rejoin {
         transport: Arc<dyn Transport>,
     ) -> Result<Option<Joined>, Box<Exit>> {
         self.features = config.features;
+        let mut is_retry = false;
         let joined = loop {
             let mut found = self.inspect(config).await?;
             if self.may_recover
@@ -75,7 +76,7 @@ impl Rejoin {
                 Outcome::Join(id, view) => break Some(self.make_room(config, found, id, *view).await?),
                 Outcome::Recover => self.recover(config, found).await?,
                 Outcome::Retire => self.loss = Some(wording::describe(Cause::Superseded, &config.members)),
-                Outcome::LookAgain => self.loss = None,
+                Outcome::LookAgain => (self.loss, is_retry) = (None, true),
             }
         };
         if let Some(joined) = &joined {
@@ -83,7 +84,10 @@ impl Rejoin {
             tracing::info!(member, cluster, members = joined.members.len(), "joining");
         }
         (self.may_recover, self.is_damaged) = (false, false);
-        self.reporter.reset();
+        // Another start on unusable data will probably fail too, so the advice stands until the node has a leader.
+        if joined.is_some() || !is_retry {
+            self.reporter.reset();
+        }
         Ok(joined)
     }
 
@@ -235,7 +239,10 @@ impl Rejoin {
                         }
                     }
                     Action::Retire => return Ok(Outcome::Retire),
-                    Action::Recover => return Ok(Outcome::Recover),
+                    Action::Recover => {
+                        self.refuse_clone(&supervisor, config, transport).await?;
+                        return Ok(Outcome::Recover);
+                    }
                     // The lobby stays open meanwhile. Otherwise the source would miss the newer log, and go ahead.
                     Action::Verify => {
                         if self.find_damage(config, found).await? {
@@ -278,6 +285,25 @@ impl Rejoin {
             }
             sleep(backoff.advance()).await;
         }
+    }
+
+    /// Ends a clone of a recovery's source. The others would take it for a source that has moved, and join its cluster.
+    async fn refuse_clone(
+        &mut self,
+        supervisor: &Supervisor,
+        config: &Config,
+        transport: &Arc<dyn Transport>,
+    ) -> Result<(), Box<Exit>> {
+        let own = config
+            .members
+            .get(&config.id)
+            .map_or(&[][..], |own| &own.addresses);
+        let former = supervisor.former_addresses(own);
+        if !survey::finds_reply(transport, former, own, &|reply| supervisor.is_original(reply)).await {
+            return Ok(());
+        }
+        let why = "not recovering, since another process runs as this member at its registered address";
+        Err(self.refused(Fault::new(Cause::Denied(Denial::Connected), why), None))
     }
 
     /// Whether a recovery would refuse the directory as damaged. Other errors prove nothing.

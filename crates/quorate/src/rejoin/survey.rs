@@ -142,13 +142,26 @@ pub(super) async fn finds(
     own: &[String],
     is_sought: Test<'_>,
 ) -> bool {
+    finds_reply(transport, addresses, own, &|reply| {
+        reply.view().is_some_and(is_sought)
+    })
+    .await
+}
+
+/// Like [`finds`], for any process.
+pub(super) async fn finds_reply(
+    transport: &Arc<dyn Transport>,
+    addresses: Vec<String>,
+    own: &[String],
+    is_sought: &(dyn Fn(&Reply) -> bool + Sync),
+) -> bool {
     let (mut asking, deadline) = (JoinSet::new(), Instant::now() + TIMEOUT);
     for address in addresses {
         let (transport, own) = (transport.clone(), own.to_vec());
         asking.spawn(async move { ask(&*transport, &address, Question::Survey, own).await });
     }
     while let Ok(Some(asked)) = timeout_at(deadline, asking.join_next()).await {
-        if matches!(asked, Ok(Ok(Reply::Member(view))) if is_sought(&view)) {
+        if matches!(asked, Ok(Ok(reply)) if is_sought(&reply)) {
             return true;
         }
     }
