@@ -70,6 +70,10 @@ impl<'a> Cluster<'a> {
         let remedy = named.iter().map(|(remedy, _)| remedy).min()?.clone();
         named.retain(|(other, _)| *other == remedy);
         named.dedup_by_key(|(_, machine)| machine.name());
+        // Members are added one at a time.
+        if remedy == AddAgain {
+            named.truncate(1);
+        }
         tried.retain(|(earlier, _)| *earlier >= remedy || matches!(earlier, RecoverFrom { .. }));
         tried.extend(named.iter().map(|(_, machine)| (remedy.clone(), machine.name())));
         let machines = Vec::from_iter(named.into_iter().map(|(_, machine)| machine));
