@@ -312,6 +312,7 @@ impl<'a, 'b> Faults<'a, 'b> {
         clone.replace_data(original.volume.copy(DATA));
         clone.is_falsified.set(original.is_falsified.get());
         clone.was_falsified.set(original.is_falsified.get());
+        clone.is_foreign.set(original.is_foreign.get());
         clone.start();
         cluster.clones.borrow_mut().push(Rc::new(clone));
     }
@@ -365,7 +366,7 @@ impl<'a> Cluster<'a> {
 
     /// Makes a member's address lead to its twin, and the twin's to the member; or ends that.
     pub fn cross_routes(&self, machine: &Machine<'a>, is_crossed: bool) {
-        let has_joined = self.members.iter().any(|member| self.has_joined_twin(member));
+        let has_joined = self.has_met_twin.get() && self.members.iter().any(|member| member.is_foreign.get());
         machine.is_crossed.set(is_crossed);
         self.has_met_twin.set(is_crossed || has_joined);
         for (site, other) in [(HOME, AWAY), (AWAY, HOME)] {
@@ -383,7 +384,20 @@ impl<'a> Cluster<'a> {
     /// Whether a machine has both the data of a member of the twin cluster and a way to its peers. It then is that
     /// member in every respect, and neither it nor they can know better.
     pub fn has_joined_twin(&self, machine: &Machine<'_>) -> bool {
-        machine.is_foreign.get() && self.has_met_twin.get()
+        machine.is_foreign.get() && (self.has_met_twin.get() || self.has_quorums_of_both())
+    }
+
+    /// Whether a majority of each cluster's voters runs at this site, which takes clones. The twin's members then need
+    /// no route to their peers, and by repair rule 11 neither cluster may stop the other.
+    fn has_quorums_of_both(&self) -> bool {
+        let machines = [self.voters(), &self.clones.borrow()].concat();
+        [true, false].into_iter().all(|is_foreign| {
+            let runs = |voter: &&Rc<Machine<'a>>| {
+                let mut copies = machines.iter().filter(|it| it.name() == voter.name());
+                copies.any(|it| it.is_running() && it.is_foreign.get() == is_foreign)
+            };
+            2 * self.voters().iter().filter(runs).count() > self.voters().len()
+        })
     }
 
     /// Restarts those of the machines that lack their real data directory, with it.

@@ -1,6 +1,7 @@
 //! Runs with exact schedules, for states that the pairs of faults reach too rarely for a short campaign.
 
 mod chosen_store;
+mod clones;
 mod rollback;
 
 use std::path::Path;
