@@ -1,6 +1,7 @@
 //! Watches a running node: looks for its cluster's successor, and finds out why it has no leader.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_base::StateMachine;
 use quorate_node::supervisor::Running;
@@ -53,11 +54,11 @@ impl Rejoin {
         loop {
             // The leader also talks to a member that it has just removed.
             let is_listed = |now: &Status| now.membership.members.contains_key(&now.id);
-            let led = status.wait_for(|now| reaches_leader(now) && is_listed(now));
+            let led = status.wait_for(|now| reaches_leader(node, now) && is_listed(now));
             if timeout(patience, led).await.is_ok() {
                 *had_leader = true;
                 self.reporter.reset();
-                let _ = status.wait_for(|now| !reaches_leader(now)).await;
+                let _ = status.wait_for(|now| !reaches_leader(node, now)).await;
                 continue;
             }
             let (own, membership) = (running(node, self.features), node.status().membership);
@@ -75,7 +76,7 @@ impl Rejoin {
                 .await;
             match own
                 .diagnose(&survey.replies)
-                .filter(|_| !reaches_leader(&node.status()))
+                .filter(|_| !reaches_leader(node, &node.status()))
             {
                 Some(Cause::Superseded) if self.is_automatic() => return,
                 Some(cause) => self.reporter.report(
@@ -150,8 +151,10 @@ fn config_with_witness<S: StateMachine>(node: &Handle<S>, status: &Status) -> qu
     with_witness.unwrap_or(config)
 }
 
-/// A learner never campaigns, so it remembers its last leader for as long as no other appears.
-fn reaches_leader(status: &Status) -> bool {
+/// A learner never campaigns, so it remembers its last leader for as long as no other appears. If all voters were wiped,
+/// that leader may even accept its connection, in a new cluster with the same IDs.
+fn reaches_leader<S: StateMachine>(node: &Handle<S>, status: &Status) -> bool {
     let is_connected = |id| status.peers.get(&id).is_none_or(|peer| peer.connected);
-    status.leader.is_some_and(is_connected)
+    let wiped = node.shared().wiped_leader.load(Relaxed);
+    status.leader.is_some_and(|id| id.0 != wiped && is_connected(id))
 }

@@ -3,6 +3,7 @@
 mod chosen_store;
 mod clones;
 mod rollback;
+mod wiped_voters;
 
 use std::path::Path;
 use std::time::Duration;

@@ -369,6 +369,11 @@ impl Listener {
         let admitted = self.known_peers.admit(peer, hello).await;
         if admitted.is_ok() {
             (self.reports)(Report::Events(vec![Event::Met { peer, features }]));
+            self.node.meet_peer(peer, false);
+        } else if matches!(admitted, Err(Refusal::Wiped { .. }))
+            && !self.lock_current().contains_key(&(peer, Lane::Control))
+        {
+            self.node.meet_peer(peer, true);
         }
         Ok(admitted)
     }
