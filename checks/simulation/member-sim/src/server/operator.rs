@@ -12,6 +12,7 @@ use quorate_kv::AlarmAction;
 use quorate_replica::{Caller, Lifecycle, Replica, recover};
 use tokio::time::sleep;
 
+use super::clients::Read;
 use super::cluster::{Cluster, PATIENCE};
 use super::machine::Machine;
 use super::serve::DATA;
@@ -65,8 +66,19 @@ impl<'a> Cluster<'a> {
                 earlier == remedy
                     && (*name == machine.name() || matches!(remedy, RecoverFrom { .. } | RecoverOffline))
             };
-            !tried.iter().any(was_tried) && self.applies(remedy, machine)
+            !tried.iter().any(was_tried)
         });
+        if named
+            .iter()
+            .any(|(remedy, machine)| self.applies(remedy, machine))
+        {
+            named.retain(|(remedy, machine)| self.applies(remedy, machine));
+        } else {
+            named.retain(|(remedy, _)| *remedy == RecoverOffline);
+            if named.is_empty() || !self.is_stuck_behind_repair().await {
+                return None;
+            }
+        }
         let remedy = named.iter().map(|(remedy, _)| remedy).min()?.clone();
         named.retain(|(other, _)| *other == remedy);
         named.dedup_by_key(|(_, machine)| machine.name());
@@ -88,6 +100,20 @@ impl<'a> Cluster<'a> {
                 .log("operator", &format!("that fails: {error}"));
         }
         Some(remedy)
+    }
+
+    /// Whether the leader is under repair and no voter has caught up with it. A voter may look ready all the same.
+    async fn is_stuck_behind_repair(&self) -> bool {
+        let leader = self.leader().and_then(|leader| leader.replica());
+        if leader.is_none_or(|it| it.node().repair_status().current.is_none()) {
+            return false;
+        }
+        for voter in self.voters() {
+            if self.ledger.read(voter, Read::Linearizable).await.is_some() {
+                return false;
+            }
+        }
+        true
     }
 
     /// Whether the conditions hold that the advice states, or the operator finds something where it says to look.
