@@ -2,8 +2,10 @@
 
 mod advice;
 mod chosen_store;
+mod clones;
 mod rollback;
 mod spares;
+mod wiped_voters;
 
 use std::path::Path;
 use std::time::Duration;
