@@ -180,9 +180,6 @@ async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
     let outcome = loop {
         let mut health = cluster.wait_until_healthy(&cluster.members, SETTLING).await;
         cluster.scrub().await;
-        if health.is_ok() && !cluster.clones.borrow().is_empty() {
-            cluster.wait_for_handshakes(SETTLING / 2).await;
-        }
         health = health.and(cluster.wait_until_healthy(&cluster.members, SETTLING / 2).await);
         cluster.check().await?;
         let Err(problem) = health else {

@@ -196,19 +196,6 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Waits until the members have reconnected after a partition. A follower that has worked with a clone must reject
-    /// its original, which looks healthy until the two meet.
-    pub async fn wait_for_handshakes(&self, limit: Duration) {
-        let is_pending = || {
-            let mut replicas = self.members.iter().filter_map(|machine| machine.replica());
-            replicas.any(|it| it.node().status().peers.values().any(|peer| !peer.connected))
-        };
-        let began = Instant::now();
-        while is_pending() && began.elapsed() < limit {
-            sleep(Duration::from_millis(400)).await;
-        }
-    }
-
     /// Whether these machines are exactly the members of one cluster that takes writes and has nothing to repair.
     async fn health(&self, machines: &[Rc<Machine<'a>>]) -> Result<(), String> {
         let mut statuses = BTreeMap::new();
