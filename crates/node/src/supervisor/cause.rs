@@ -34,6 +34,8 @@ pub enum Cause {
     Suspended,
     /// Its directory belongs to another member or cluster than its settings name.
     WrongDirectory,
+    /// A restore, recovery or salvage of its directory was interrupted.
+    Unfinished,
     /// Its release is too old for the cluster.
     Outdated,
     /// A disk operation has failed.
@@ -94,6 +96,7 @@ impl Cause {
             Cause::Suspended => vec![CheckVolumes, MoveAway],
             Cause::WrongDirectory => vec![CheckVolumes, CheckSettings, MoveAway],
             Cause::Outdated | Cause::Denied(Denial::Features) => vec![Upgrade],
+            Cause::Unfinished => vec![MoveAway],
             Cause::Storage => vec![FreeSpace],
             Cause::Failed | Cause::Denied(Denial::Busy) => vec![],
             Cause::Unconfirmed(_) => vec![Start, CheckAddresses, CheckSettings],
@@ -108,8 +111,8 @@ impl Cause {
                 survivor: Some((name, cluster)),
                 is_permanent,
             }) => {
-                let first = if *is_permanent { CheckVolumes } else { Start };
-                vec![first, recover_from(name, cluster), RecoverOffline]
+                let all = [Start, CheckVolumes, recover_from(name, cluster), RecoverOffline];
+                all[usize::from(*is_permanent)..].to_vec()
             }
             Cause::Denied(Denial::NotMember) => vec![CheckAddresses, CheckSettings, AddAgain],
             Cause::Denied(Denial::Ambiguous | Denial::Certificate) => vec![CheckSettings],
