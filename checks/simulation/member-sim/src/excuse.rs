@@ -22,6 +22,8 @@ pub enum Excuse {
     UnrefusableClone,
     /// A member has both the directory and the peers of its twin.
     JoinedTwin,
+    /// An operator has recovered the cluster on both sides of a partition.
+    RivalRecoveries,
     /// A half that ran on the witness was rolled back, with the only copy of its writes.
     RolledBackHalf,
     /// A voter finds a fault of its disk only after `doctor` has counted it.
@@ -39,9 +41,11 @@ impl Excuse {
             Excuse::NotYetCompared => 13,
             Excuse::NotOutvoted | Excuse::LogTruncated | Excuse::DeletedFiles => 10,
             Excuse::UnrefusableClone | Excuse::InterruptedRecovery | Excuse::LatentFault => 3,
-            Excuse::JoinedTwin | Excuse::RolledBackHalf | Excuse::FalselyConfirmed | Excuse::SpareGaveWay => {
-                1
-            }
+            Excuse::JoinedTwin
+            | Excuse::RivalRecoveries
+            | Excuse::RolledBackHalf
+            | Excuse::FalselyConfirmed
+            | Excuse::SpareGaveWay => 1,
         };
         (4 * cases * percent / 100).clamp(1, 4 + cases * percent / 100)
     }

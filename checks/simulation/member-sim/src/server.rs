@@ -10,6 +10,7 @@ mod forgeries;
 mod machine;
 mod operator;
 mod reproducers;
+mod rivals;
 #[cfg(test)]
 mod scripts;
 mod serve;

@@ -137,7 +137,7 @@ impl Cluster<'_> {
         let mut machines = [&self.members[..], &self.clones.borrow()].concat();
         for machine in machines.extract_if(.., |machine| self.has_joined_twin(machine)) {
             let proof = format!(
-                "{} has its twin's directory, and a route to that cluster",
+                "{} has its twin's directory, and a way to that cluster's members",
                 machine.label
             );
             self.world.excuse(Excuse::JoinedTwin, proof);
@@ -147,8 +147,10 @@ impl Cluster<'_> {
         if self.is_lossless.get() {
             earlier.1 = self.ledger.acknowledged_at_home.borrow().clone();
         }
+        let mut earlier_cluster = None;
         for _ in 0..2 {
             for machine in std::mem::take(&mut machines) {
+                let cluster = machine.cluster();
                 let Some(rows) = self.ledger.read(&machine, Read::Linearizable).await else {
                     continue;
                 };
@@ -157,8 +159,15 @@ impl Cluster<'_> {
                     let (label, seer) = (&machine.label, &earlier.0);
                     let what =
                         format!("a read from {label} lacks the writes {missing:?}, which {seer} had seen");
-                    self.inconsistent(what, |fork| fork.explains_loss(&missing))?;
+                    match cluster
+                        .zip(earlier_cluster)
+                        .and_then(|both| self.rivalry(both.into()))
+                    {
+                        Some(proof) => self.world.excuse(Excuse::RivalRecoveries, proof),
+                        None => self.inconsistent(what, |fork| fork.explains_loss(&missing))?,
+                    }
                 }
+                earlier_cluster = cluster;
                 if let Some(row) = rows
                     .iter()
                     .find(|(number, value)| **value != marker::value(**number) && !is_wrong(value))

@@ -46,6 +46,7 @@ pub struct Cluster<'a> {
     pub is_lossless: Cell<bool>,
     /// The labels of the members in whose files a fault has changed bytes.
     pub corrupted: RefCell<BTreeSet<String>>,
+    pub recoveries: RefCell<Vec<super::rivals::Request<'a>>>,
     /// No partition begins or ends while this is locked.
     pub topology: tokio::sync::Mutex<()>,
 }
@@ -89,6 +90,7 @@ impl<'a> Cluster<'a> {
             ledger: Ledger::default(),
             is_lossless: Cell::new(true),
             corrupted: RefCell::default(),
+            recoveries: RefCell::default(),
             topology: Default::default(),
         }
     }

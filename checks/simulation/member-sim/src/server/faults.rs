@@ -426,6 +426,12 @@ impl<'a> Cluster<'a> {
         let source = &targets[0];
         let owner = source.offline(|| quorate::owner(Path::new(DATA)).map_err(io::Error::other))?;
         let owner = owner.ok_or(io::ErrorKind::NotFound)?;
+        self.recoveries.borrow_mut().push(super::rivals::Request {
+            cluster: owner.cluster,
+            source: source.clone(),
+            at: self.world.journal.now(),
+            was_crossed: source.is_crossed.get(),
+        });
         if targets.len() == 1 {
             return self
                 .recover_offline(source, false)

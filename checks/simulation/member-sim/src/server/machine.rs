@@ -70,6 +70,11 @@ impl<'a> Machine<'a> {
         self.current.borrow().clone()
     }
 
+    /// The cluster of its running node.
+    pub fn cluster(&self) -> Option<u64> {
+        self.replica().map(|it| it.node().status().cluster)
+    }
+
     pub fn name(&self) -> String {
         self.flags.borrow().name.clone()
     }

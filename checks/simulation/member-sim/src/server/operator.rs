@@ -134,7 +134,11 @@ impl<'a> Cluster<'a> {
             StopClone => self.clones.borrow().iter().any(|clone| clone.is_running()),
             Upgrade => machine.flags.borrow().features < CURRENT_LEVEL,
             Rejoin => !machine.flags.borrow().auto_rejoin,
-            MoveAway | AddAgain => serves && !is_serving(machine),
+            // Of two clusters, the operator keeps that of the first leader.
+            MoveAway | AddAgain => {
+                let kept = self.leader().and_then(|leader| leader.cluster());
+                serves && (!is_serving(machine) || machine.cluster() != kept)
+            }
             DeleteWitnessRecord => self.leader().is_some(),
             RecoverFrom { .. } => self.leader().is_none(),
             RecoverOffline => !self.voters().iter().any(|voter| is_serving(voter)),

@@ -49,9 +49,8 @@ impl<'a> Cluster<'a> {
     async fn check_claim(&self, responder: &Machine<'a>, victim: &Machine<'a>) -> Result<bool, String> {
         // A new partition would be a second failure, and the end of one would hide a false claim.
         let topology = self.topology.lock().await;
-        let cluster_of = |machine: &Machine| machine.replica().map(|it| it.node().status().cluster);
         let mut survivors = [&self.members[..], &self.clones.borrow()].concat();
-        survivors.retain(|it| it.label != victim.label && cluster_of(it) == cluster_of(responder));
+        survivors.retain(|it| it.label != victim.label && it.cluster() == responder.cluster());
         let unaware = self.with_latent_faults(victim).await;
         if examine(responder)
             .await

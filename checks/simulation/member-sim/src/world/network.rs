@@ -39,6 +39,8 @@ pub struct Network {
     apart: Mutex<BTreeSet<String>>,
     /// The addresses that reach both sides.
     bridges: Mutex<BTreeSet<String>>,
+    /// When a partition between two addresses last ended.
+    healed: Mutex<BTreeMap<[String; 2], Duration>>,
     /// The additional delay of the data for some addresses.
     latencies: Mutex<BTreeMap<String, Duration>>,
 }
@@ -97,6 +99,7 @@ impl Network {
             routes: Mutex::default(),
             apart: Mutex::default(),
             bridges: Mutex::default(),
+            healed: Mutex::default(),
             latencies: Mutex::default(),
         }
     }
@@ -130,6 +133,11 @@ impl Network {
 
     /// A partial partition, in which `bridges` still reach both sides.
     pub fn partition_except(&self, apart: BTreeSet<String>, bridges: BTreeSet<String>) {
+        let addresses = Vec::from_iter(lock(&self.ports).keys().map(|(_, address)| address.clone()));
+        for one in &addresses {
+            let cut = addresses.iter().filter(|other| self.separates(one, other));
+            lock(&self.healed).extend(cut.map(|other| ([one.clone(), other.clone()], self.journal.now())));
+        }
         *lock(&self.apart) = apart;
         *lock(&self.bridges) = bridges;
         for port in lock(&self.ports).values().filter_map(Weak::upgrade) {
@@ -142,6 +150,10 @@ impl Network {
     pub fn slow_down(&self, address: &str, latency: Duration) -> usize {
         lock(&self.latencies).insert(address.to_owned(), latency);
         WINDOW * 1000 / latency.as_millis() as usize
+    }
+
+    pub fn has_separated(&self, one: &str, other: &str, since: Duration) -> bool {
+        self.separates(one, other) || lock(&self.healed).get(&[one.into(), other.into()]) > Some(&since)
     }
 
     pub fn separates(&self, one: &str, other: &str) -> bool {
