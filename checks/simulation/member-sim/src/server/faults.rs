@@ -396,6 +396,10 @@ impl<'a> Cluster<'a> {
     /// Whether a majority of each cluster's voters runs at this site, which takes clones. The twin's members then need
     /// no route to their peers, and by repair rule 11 neither cluster may stop the other.
     fn has_quorums_of_both(&self) -> bool {
+        // A witness's record would tell them apart.
+        if self.members[0].flags.borrow().witness.is_some() {
+            return false;
+        }
         let machines = [self.voters(), &self.clones.borrow()].concat();
         [true, false].into_iter().all(|is_foreign| {
             let runs = |voter: &&Rc<Machine<'a>>| {
