@@ -259,13 +259,17 @@ impl Supervisor {
             Reply::Member(view) => (view.cluster, &view.config.voters) != (own.cluster, &own.founders),
             _ => false,
         };
+        // Only a cluster can have given that member its ID, so there is none to bootstrap.
+        let has_joined = |view: &View| view.config.voters.is_empty() && !own.founders.contains(&view.member);
+        let outage = || {
+            let replies = [replies, &[Reply::Waiting(own.clone())]].concat();
+            Outage::of(&replies).map_or(Cause::NoLeader, Cause::NoQuorum)
+        };
         let cause = match obstacle {
+            Obstacle::Unconfirmed(_) if replies.iter().filter_map(Reply::view).any(has_joined) => outage(),
             Obstacle::Unconfirmed(_) if replies.iter().any(differs) => Cause::SettingsDiffer,
             Obstacle::Unconfirmed(missing) => Cause::Unconfirmed(missing),
-            Obstacle::NoLeader => {
-                let replies = [replies, &[Reply::Waiting(own.clone())]].concat();
-                Outage::of(&replies).map_or(Cause::NoLeader, Cause::NoQuorum)
-            }
+            Obstacle::NoLeader => outage(),
             Obstacle::NotReplaced => Cause::NotReplaced,
             Obstacle::Removed => Cause::Removed,
             Obstacle::Denied(denial) => Cause::Denied(denial),

@@ -140,6 +140,17 @@ fn every_disagreement_between_initial_members_is_named() {
 }
 
 #[test]
+fn a_member_that_has_joined_and_received_nothing_shows_that_the_cluster_is_lost() {
+    let mut joined = follower(7, Default::default());
+    (joined.has_served, joined.last) = (false, Default::default());
+    let action = decide(
+        supervisor(empty(1), None),
+        &[Reply::Waiting(empty(2)), Reply::Member(joined)],
+    );
+    assert!(matches!(action, Action::Wait(Cause::NoQuorum(_))), "{action:?}");
+}
+
+#[test]
 fn a_newer_log_holds_up_a_recovery_only_if_its_state_is_intact() {
     let mut source = supervisor(with_data(1, Data::Intact), Some("n1"));
     source.source = Some(Source {

@@ -203,6 +203,10 @@ impl Wording {
                 };
                 format!("{condition}, stop all members and recover the cluster from the intact one with the newest log{recover}")
             }
+            (RestoreBackup, Cause::NoQuorum(_)) => format!(
+                "If no member has usable data, not even in its subdirectory `{}`, restore a backup or salvage what is intact{salvage}",
+                super::REPLACED
+            ),
             (RestoreBackup, _) => format!("If no member has usable data, restore a backup or salvage what is intact{salvage}"),
             (other, _) => unreachable!("no cause has the remedy {other:?}"),
         }
