@@ -52,6 +52,7 @@ impl Rejoin {
         let mut is_retry = false;
         let joined = loop {
             let mut found = self.inspect(config).await?;
+            self.first_contacts = self.contacts(config, &found, &[]).all();
             if self.may_recover
                 && self
                     .request
@@ -82,6 +83,11 @@ impl Rejoin {
         if let Some(joined) = &joined {
             let (member, cluster) = (format!("{:x}", joined.id.0), format!("{:x}", joined.cluster));
             tracing::info!(member, cluster, members = joined.members.len(), "joining");
+            self.first_contacts = joined
+                .members
+                .values()
+                .flat_map(|it| it.addresses.clone())
+                .collect();
         }
         (self.may_recover, self.is_damaged) = (false, false);
         // Another start on unusable data will probably fail too, so the advice stands until the node has a leader.

@@ -88,6 +88,9 @@ impl Rejoin {
                     .values()
                     .flat_map(|member| member.addresses.clone()),
             );
+            if membership.members.is_empty() {
+                contacts.extend(self.first_contacts.clone());
+            }
             let survey = contacts
                 .survey(transport, &|_, _| true, &|view| {
                     view.leads && view.cluster == own.view.cluster

@@ -1,7 +1,8 @@
-//! A learner whose voters have all lost their data, before the cluster has a history ID.
+//! A learner whose voters have all lost data.
 
 use crate::server::cluster::{Cluster, HOME, VOTERS, machines};
-use crate::server::serve::Flags;
+use crate::server::reproducers::on_members;
+use crate::server::serve::{DATA, Flags};
 use crate::server::{PREVIOUS_LEVEL, SETTLING};
 use crate::world::World;
 
@@ -25,6 +26,33 @@ fn a_learner_reports_that_its_voters_have_bootstrapped_without_it() {
         cluster.partition(&[]);
         tokio::time::sleep(SETTLING).await;
         let cause = learner[0].advice().map(|advice| advice.cause);
+        assert_eq!(cause, Some(quorate::rejoin::Cause::NotListed));
+        Ok(())
+    });
+    run.expect_success(0);
+}
+
+#[test]
+fn a_joining_member_reports_that_its_voters_have_forgotten_its_new_id() {
+    let run = on_members(0, VOTERS + 1, async |cluster| {
+        let (voters, learner) = (cluster.voters(), &cluster.members[VOTERS]);
+        let copies = Vec::from_iter(voters.iter().map(|it| it.volume.copy(DATA)));
+        super::restart_without_identity(learner);
+        while !learner
+            .volume
+            .list(DATA)
+            .contains(&quorate::rejoin::REPLACED.into())
+        {
+            cluster.world.journal.logged.notified().await;
+        }
+        for (machine, copy) in voters.iter().zip(copies) {
+            machine.kill();
+            machine.replace_data(copy);
+        }
+        cluster.start(voters).await;
+        tokio::time::sleep(SETTLING).await;
+        assert_eq!(learner.replica().unwrap().node().status().last_log.index.0, 0);
+        let cause = learner.advice().map(|advice| advice.cause);
         assert_eq!(cause, Some(quorate::rejoin::Cause::NotListed));
         Ok(())
     });
