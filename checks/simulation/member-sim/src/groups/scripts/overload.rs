@@ -14,8 +14,8 @@ use super::super::host::address;
 use crate::marker;
 use crate::world::World;
 
-const COMMAND: usize = 16 << 10;
-const WRITERS: usize = 32;
+const COMMAND: usize = 64 << 10;
+const WRITERS: usize = 16;
 
 #[test]
 fn a_busy_group_moves() {
@@ -23,7 +23,7 @@ fn a_busy_group_moves() {
         let (fleet, [a, b, c]) = (Fleet::new(world), [1, 2, 3].map(NodeId));
         let bytes_per_second = world.network.slow_down(&address(c), Duration::from_millis(100));
         for host in &fleet.hosts {
-            host.log_budget.set(Some(2 << 20));
+            host.log_budget.set(Some(64 << 20));
             host.start();
         }
         sleep(Duration::from_secs(5)).await;
@@ -40,10 +40,9 @@ fn a_busy_group_moves() {
         for (command, written) in vec![(command, written.clone()); WRITERS] {
             drop(host.call(SETTLING * 10, |groups| async move {
                 while let Some(replica) = groups.get(AIMED) {
-                    match replica.propose(command.clone()).await {
-                        Ok(()) => _ = written.fetch_add(1, Relaxed),
-                        Err(_) => sleep(Duration::from_millis(10)).await,
-                    }
+                    let result = replica.propose(command.clone()).await;
+                    written.fetch_add(usize::from(result.is_ok()), Relaxed);
+                    sleep(Duration::from_millis(100)).await;
                 }
             }));
         }
