@@ -211,7 +211,12 @@ impl StateDisk {
     /// Makes the log a part of the spare. A damaged state cannot flush, so some of its writes may be only there.
     pub(crate) fn hold_log(&self) -> io::Result<()> {
         for segment in self.disk.list()?.iter().filter(|name| is_segment(name)) {
-            match self.disk.open(&format!("{segment}{SPARE_SEGMENT}"), true) {
+            let held = format!("{segment}{SPARE_SEGMENT}");
+            // The log of a former ID had the same numbers.
+            if self.has_data(&held)? && self.has_data(segment)? {
+                keep_outvoted(&*self.disk, &held, &held)?;
+            }
+            match self.disk.open(&held, true) {
                 Err(error) if !is_full(&error) => return Err(error),
                 _ => {}
             }
@@ -256,7 +261,8 @@ impl StateDisk {
 
     /// Renames a segment to its placeholder if it has one, and deletes it otherwise.
     fn remove_segment(&self, name: &str) -> io::Result<()> {
-        for suffix in [KEPT_SEGMENT, SPARE_SEGMENT] {
+        // Between the first two attempts, the flusher may turn a spare placeholder into a kept one.
+        for suffix in [KEPT_SEGMENT, SPARE_SEGMENT, KEPT_SEGMENT] {
             let held = format!("{name}{suffix}");
             match self.disk.open(&held, false).and_then(|file| file.is_empty()) {
                 Ok(true) => return self.disk.rename(name, &held),

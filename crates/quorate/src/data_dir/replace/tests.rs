@@ -292,3 +292,18 @@ fn a_start_removes_only_the_placeholders_that_can_never_be_filled() {
     files.remove("wal-0000000000000002.kept").unwrap();
     assert_eq!(medium.files(), files);
 }
+
+#[test]
+fn a_log_is_held_beside_that_of_a_former_id() {
+    let segment = "wal-0000000000000001";
+    let files = [
+        (segment.to_owned(), vec![1]),
+        (format!("{segment}.spare"), vec![2]),
+    ];
+    let medium = MemDisk::of(&files.into());
+    let disk = StateDisk::new(medium.shared());
+    disk.hold_log().and_then(|()| disk.remove(segment)).unwrap();
+    assert!(medium.files().into_values().eq([[1], [2]]));
+    disk.settle(Delete).unwrap();
+    assert!(medium.files().is_empty());
+}
