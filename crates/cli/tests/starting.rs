@@ -60,6 +60,7 @@ async fn a_server_does_not_start_among_somebody_elses_files() {
             &["(PG_VERSION, base, global and 1 more)", "quorate.data"],
         ),
         (&[".bashrc", "snap/firefox"], &["(.bashrc, snap)", "quorate.data"]),
+        (&["peers", "routes"], &["(peers, routes)", "quorate.data"]),
         (
             &["wal-0000000000000001", "boots", "LOCK"],
             &["'identity' file is missing", "member replace"],

@@ -34,9 +34,15 @@ pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<
     let own: Vec<_> = own.map(|path| real(Path::new(path.trim()))).collect();
     found.retain(|path| real(path).is_none() || !own.contains(&real(path)));
     let node_dir = layout.node_dir(dir, values.program)?;
+    // Among another program's files, a name such as `peers` proves nothing.
+    let is_shared = !values.rejoins()
+        && found.iter().any(|path| {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            !Role::Server.includes(&name) && !Role::Evidence.includes(&name)
+        });
     if let Some(remains) = [&node_dir, &dir.join(MEMBER).join(NODE)]
         .into_iter()
-        .find(|it| has_remains(it))
+        .find(|it| has_remains(it) && !(is_shared && *it == dir))
     {
         return Ok(remains.clone());
     }

@@ -276,9 +276,14 @@ impl Rejoin {
                     }
                     Action::Wait(cause) => break Some(cause),
                     Action::Refuse(cause) => {
-                        return Err(
-                            self.refused(wording::describe(cause, &config.members), found.loss.clone())
-                        );
+                        let mut exit =
+                            self.refused(wording::describe(cause, &config.members), found.loss.clone());
+                        // A copy of a missing identity may be put back, whatever the peers say.
+                        let lacks_identity =
+                            found.has_data && !quorate_env::fs::exists(&config.data_dir.join("identity"));
+                        let is_damaged = found.loss.as_ref().is_some_and(|it| it.cause == Cause::Damaged);
+                        exit.is_final &= self.is_automatic() || !(is_damaged && lacks_identity);
+                        return Err(exit);
                     }
                     other => unreachable!("{other:?} is not an action of this release"),
                 };
@@ -309,7 +314,8 @@ impl Rejoin {
         if !survey::finds_reply(transport, former, own, &|reply| supervisor.is_original(reply)).await {
             return Ok(());
         }
-        let why = "not recovering, since another process runs as this member at its registered address";
+        let why = "not recovering, since another process runs as this member at its registered address. \
+                   If this member has moved, that process is the copy";
         Err(self.refused(Fault::new(Cause::Denied(Denial::Connected), why), None))
     }
 
