@@ -110,6 +110,10 @@ impl<'a, 'b> Faults<'a, 'b> {
                 (_, Recovery) => fault == Recovery,
                 // A member that was killed may never have written its store.
                 (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade) => was_struck && fault == Diverged,
+                // Nor has one that a twin has rejected, which only a release without history IDs heeds.
+                (io::ErrorKind::NotFound, Twin) => {
+                    fault == Diverged && machine.flags.borrow().features < super::CURRENT_LEVEL
+                }
                 _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
             }
         });
