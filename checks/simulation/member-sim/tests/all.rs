@@ -136,7 +136,7 @@ mod servers {
     fn pairs_that_once_failed_with_a_twin() {
         check_selected(
             "servers",
-            [1679216809, 324, 233, 481, 3308],
+            [1679216809, 324, 233, 16161, 3308],
             &[Excuse::JoinedTwin],
         );
     }
@@ -145,7 +145,14 @@ mod servers {
     /// learner has an intact store.
     #[test]
     fn pairs_that_once_named_no_remedy() {
-        check_selected("servers", [2017, 2631426975, 2370, 6041], &[]);
+        check_selected("servers", [17697, 2631426975, 2370, 6041], &[]);
+    }
+
+    /// The cluster is recovered on both sides of a partition, and from another member after a recovery has failed.
+    #[test]
+    fn a_second_recovery_ends_with_one_cluster() {
+        check_selected("servers", [5688], &[Excuse::RivalRecoveries]);
+        check_selected("triples", [821], &[]);
     }
 
     #[test]
