@@ -1,9 +1,9 @@
 """Checks that --memory-limit holds on every port, and measures how much one client's load delays another's small requests.
 
 One member gets each load in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
-request; all repeat this. Meanwhile `quorate bench` sends small puts and reads. The check fails if the member's peak resident memory
-exceeds the limit, or if a small request fails. A load in checks/known-failures.txt must fail as listed. Latencies are only reported. Use a
-release build on an idle Linux machine.
+request; all repeat this, at least until the expected response has arrived. Meanwhile `quorate bench` sends small puts and reads. The check
+fails if the member's peak resident memory exceeds the limit, or if a small request fails, as it does after five seconds. A load in
+checks/known-failures.txt must fail as listed. Latencies are only reported. Use a release build on an idle Linux machine.
 """
 
 import argparse
@@ -12,10 +12,10 @@ import contextlib
 import json
 import os
 import resource
-import signal
 import subprocess
 import sys
 import time
+from collections import Counter
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -26,8 +26,8 @@ from checks.processes.limits.loads import Load, all_loads, data
 from checks.processes.limits.wire import Request
 
 PROMPT, STALLING, VANISHING = range(3)
-# The default of `quorate bench --timeout`, in seconds.
-PROBE_TIMEOUT = 5
+# This only detects a hang.
+PATIENCE_SECONDS = 900
 
 
 class Member(Cluster):
@@ -60,9 +60,22 @@ class Member(Cluster):
         return subprocess.Popen([self.binary, "bench", kind, self.endpoint, "-o", "json", *flags], stdout=subprocess.PIPE)
 
 
+def collect(probes: "Iterable[subprocess.Popen[bytes]]", errors: Counter[str]) -> float:
+    """Waits for the probes, counts their errors, and returns their highest p99 latency."""
+    latency = 0.0
+    for probe in probes:
+        if output := probe.communicate()[0]:
+            report = json.loads(output)
+            errors.update(report["errors"])
+            latency = max(latency, report["latency_ms"]["p99"])
+        else:
+            errors["a probe could not start"] += 1
+    return latency
+
+
 class Clients:
     def __init__(self, member: Member) -> None:
-        self.member, self.largest = member, 0
+        self.member, self.largest, self.is_stopped = member, 0, False
 
     async def call(self, request: Request, behavior: int = PROMPT, is_upload: bool = False) -> None:
         # The probes come from 127.0.0.1.
@@ -78,9 +91,9 @@ class Clients:
         finally:
             writer.transport.abort()
 
-    async def send_all(self, requests: Iterable[Request], seconds: int = 60) -> None:
+    async def send_all(self, requests: Iterable[Request]) -> None:
         for request in requests:
-            await asyncio.wait_for(self.call(request), seconds)
+            await asyncio.wait_for(self.call(request), PATIENCE_SECONDS)
 
     async def repeat(self, request: Request, behavior: int, is_upload: bool) -> None:
         while True:
@@ -91,37 +104,49 @@ class Clients:
 
     async def run(self, load: Load, seconds: int) -> None:
         if load.is_single:
-            return await self.send_all(load.requests, 900)
+            await self.send_all(load.requests)
+            return await asyncio.sleep(seconds)  # The member's work may outlast its response.
         routes = len(load.requests)
         clients = [self.repeat(load.requests[n % routes], n // routes % 3, load.is_upload) for n in range(load.clients)]
         if load.trigger:
             clients.append(Clients(self.member).repeat(load.trigger, PROMPT, False))
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(asyncio.gather(*clients), seconds)
+        running = asyncio.gather(*clients)
+        while not (self.is_stopped or running.done()):
+            await asyncio.sleep(0.05)
+        running.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await running
 
 
 def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
     asyncio.run(Clients(member).send_all(load.setup))
-    seconds = 3600 if load.is_single else arguments.seconds * load.periods
-    clients, probes = Clients(member), [member.probe(kind, seconds) for kind in ("put", "range")]
+    clients, rounds, deadline = Clients(member), [], time.monotonic() + PATIENCE_SECONDS
     # Real clients have machines of their own, so these get the CPU time that the member and the probes leave.
     with ThreadPoolExecutor(1, initializer=os.nice, initargs=(19,)) as thread:
-        ended = thread.submit(asyncio.run, clients.run(load, seconds))
-    if load.is_single:
-        time.sleep(PROBE_TIMEOUT)  # An interrupted probe does not count its pending requests.
-        for probe in probes:
-            probe.send_signal(signal.SIGINT)
+        ended = thread.submit(asyncio.run, clients.run(load, arguments.seconds))
+        try:
+            # An interrupted probe would not count its pending requests, so probes of a fixed duration overlap.
+            while time.monotonic() < deadline:
+                rounds.append([member.probe(kind, arguments.seconds) for kind in ("put", "range")])
+                time.sleep(0.8 * arguments.seconds)
+                has_response = not load.is_single and clients.largest >= load.expected
+                if has_response or ended.done() or member.members[0].process.poll() is not None:
+                    break
+            time.sleep(0.2 * arguments.seconds)
+        finally:
+            clients.is_stopped = True
+    errors: Counter[str] = Counter()
+    put_ms, read_ms = (collect(probes, errors) for probes in zip(*rounds))
     ended.result()
-    puts, reads = (json.loads(probe.communicate()[0]) for probe in probes)
     peak = member.take_peak_mib()
     faults = {
         "over the limit": peak > arguments.limit_mib,
         # Listing the fault above does not permit any peak.
         f"a peak of {peak} MiB": peak > 2 * arguments.limit_mib,
-        f"small requests failed: {puts['errors']} {reads['errors']}": puts["failed"] or reads["failed"],
+        **{f"small requests failed: {error} ({count})": True for error, count in errors.items()},
         f"the largest response had {clients.largest} bytes": clients.largest < load.expected,
     }
-    print(f"{load.name:38}{peak:9}{puts['latency_ms']['p99']:12.1f}{reads['latency_ms']['p99']:13.1f}", flush=True)
+    print(f"{load.name:38}{peak:9}{put_ms:12.1f}{read_ms:13.1f}", flush=True)
     return judge(load.name, [fault for fault, is_found in faults.items() if is_found])
 
 
@@ -129,7 +154,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(prog="python3 -m checks.processes.limits", description=__doc__)
     parser.add_argument("quorate")
     parser.add_argument("--limit-mib", type=int, default=256)
-    parser.add_argument("--seconds", type=int, default=5, help="the duration of each load")
+    parser.add_argument("--seconds", type=int, default=5, help="the minimum duration of each load")
     parser.add_argument("--only", nargs="+", default=[""], help="parts of the names of the loads to run")
     arguments = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)

@@ -27,8 +27,6 @@ class Load:
     trigger: Request | None = None
     # Its requests are sent once, however long that takes, to a new member without data.
     is_single: bool = False
-    # It lasts this many times as long as the others.
-    periods: int = 1
 
 
 def gateway(call: str, **body: object) -> Http:
@@ -123,10 +121,10 @@ def downloads() -> Iterator[Load]:
     yield Load("metrics", [Http("metrics", "GET", "/metrics")], 10_000)
     yield Load("Consul: lists", [Http("consul", "GET", f"/v1/kv/{what}") for what in ("tree/?recurse", "tree/?keys", "large?raw")])
     yield Load("Consul: writes that read", [consul_txn(("set", "x", b""), ("get-tree", "tree/0/", b""), ("get", "large", b""))])
-    # The index is never reached, so each change wakes all queries, which read and wait again. The first response takes seconds.
+    # The index is never reached, so each change wakes all queries, which read and wait again.
     blocking = Http("consul", "GET", f"/v1/kv/tree/0/?recurse&index={1 << 40}&wait=2s")
     change = Http("consul", "PUT", "/v1/kv/tree/0/x?flags=1")
-    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=change, periods=3)
+    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=change)
     yield Load("ZooKeeper: a large node", [ZooKeeper([(4, jute(b"/large") + b"\0")] * 3)])
     yield Load("ZooKeeper: children", [ZooKeeper([(8, jute(b"/list") + b"\0")])])
 
