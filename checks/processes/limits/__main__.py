@@ -1,6 +1,6 @@
 """Checks that --memory-limit holds on every port, and measures how much one client's load delays another's small requests.
 
-One member gets each load in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
+One member gets most loads in turn. A third of a load's clients read promptly, a third stall for a second, and a third vanish after their
 request; all repeat this, at least until the expected response has arrived. Meanwhile `quorate bench` sends small puts and reads. The check
 fails if the member's peak resident memory exceeds the limit, or if a small request fails, as it does after five seconds. A load in
 checks/known-failures.txt must fail as listed. Latencies are only reported. Use a release build on an idle Linux machine.
@@ -10,6 +10,7 @@ import argparse
 import asyncio
 import contextlib
 import json
+import math
 import os
 import resource
 import subprocess
@@ -18,12 +19,13 @@ import time
 from collections import Counter
 from collections.abc import Iterable
 from concurrent.futures import ThreadPoolExecutor
+from dataclasses import replace
 from pathlib import Path
 
 from checks.support.harness import Cluster, free_port
 from checks.processes.limits.known import judge, known_failures
 from checks.processes.limits.loads import Load, all_loads, data
-from checks.processes.limits.wire import Request
+from checks.processes.limits.wire import Reader, Request, Writer
 
 PROMPT, STALLING, VANISHING = range(3)
 # This only detects a hang.
@@ -57,19 +59,21 @@ class Member(Cluster):
 
     def probe(self, kind: str, seconds: int) -> "subprocess.Popen[bytes]":
         flags = ["--rate=200", f"--duration={seconds}s", "--key-space=100", "--connections=1", "--user=root:secret", "--dial-timeout=10s"]
-        return subprocess.Popen([self.binary, "bench", kind, self.endpoint, "-o", "json", *flags], stdout=subprocess.PIPE)
+        command = [self.binary, "bench", kind, self.endpoint, "-o", "json", *flags]
+        return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
 
 
 def collect(probes: "Iterable[subprocess.Popen[bytes]]", errors: Counter[str]) -> float:
     """Waits for the probes, counts their errors, and returns their highest p99 latency."""
     latency = 0.0
     for probe in probes:
-        if output := probe.communicate()[0]:
+        output, complaint = probe.communicate()
+        if output:
             report = json.loads(output)
             errors.update(report["errors"])
             latency = max(latency, report["latency_ms"]["p99"])
         else:
-            errors["a probe could not start"] += 1
+            errors[f"a probe could not start: {complaint.decode().strip()}"] += 1
     return latency
 
 
@@ -77,16 +81,23 @@ class Clients:
     def __init__(self, member: Member) -> None:
         self.member, self.largest, self.is_stopped = member, 0, False
 
-    async def call(self, request: Request, behavior: int = PROMPT, is_upload: bool = False) -> None:
+    async def connect(self, request: Request) -> tuple[Reader, Writer]:
         # The probes come from 127.0.0.1.
-        reader, writer = await asyncio.open_connection("127.0.0.1", self.member.ports[request.port], local_addr=("127.0.0.2", 0))
+        return await asyncio.open_connection("127.0.0.1", self.member.ports[request.port], local_addr=("127.0.0.2", 0))
+
+    async def receive(self, request: Request, reader: Reader, enough: float = math.inf) -> None:
+        received, has_ended = 0, False
+        while not has_ended and received < enough:
+            piece, has_ended = await request.receive(reader)
+            received += len(piece)
+            self.largest = max(self.largest, received)
+
+    async def call(self, request: Request, behavior: int = PROMPT, is_upload: bool = False) -> None:
+        reader, writer = await self.connect(request)
         try:
             await request.send(reader, writer, int(is_upload and behavior == STALLING))
-            received, has_ended = 0, behavior != PROMPT
-            while not has_ended:
-                piece, has_ended = await request.receive(reader)
-                received += len(piece)
-                self.largest = max(self.largest, received)
+            if behavior == PROMPT:
+                await self.receive(request, reader)
             await asyncio.sleep({PROMPT: 0, STALLING: 1, VANISHING: 0.02}[behavior])
         finally:
             writer.transport.abort()
@@ -102,9 +113,23 @@ class Clients:
                 await self.call(request, behavior, is_upload)
             await asyncio.sleep(0.5)
 
+    async def wait_together(self, load: Load, trigger: Request) -> None:
+        """No client leaves before all have their response, so their number does not depend on the machine's speed."""
+        (request,), readers = load.requests, []
+        with contextlib.ExitStack() as connections:
+            for _ in range(load.clients):
+                reader, writer = await self.connect(request)
+                connections.enter_context(contextlib.closing(writer))
+                await request.send(reader, writer)
+                readers.append(reader)
+            await Clients(self.member).call(trigger)
+            for reader in readers:
+                await self.receive(request, reader, load.expected)
+
     async def run(self, load: Load, seconds: int) -> None:
         if load.is_single:
-            await self.send_all(load.requests)
+            sent = self.wait_together(load, load.trigger) if load.trigger else self.send_all(load.requests)
+            await asyncio.wait_for(sent, PATIENCE_SECONDS)
             return await asyncio.sleep(seconds)  # The member's work may outlast its response.
         routes = len(load.requests)
         clients = [self.repeat(load.requests[n % routes], n // routes % 3, load.is_upload) for n in range(load.clients)]
@@ -122,7 +147,7 @@ def measure(member: Member, load: Load, arguments: argparse.Namespace) -> bool:
     asyncio.run(Clients(member).send_all(load.setup))
     clients, rounds, deadline = Clients(member), [], time.monotonic() + PATIENCE_SECONDS
     # Real clients have machines of their own, so these get the CPU time that the member and the probes leave.
-    with ThreadPoolExecutor(1, initializer=os.nice, initargs=(19,)) as thread:
+    with ThreadPoolExecutor(1, initializer=os.nice, initargs=(arguments.nice,)) as thread:
         ended = thread.submit(asyncio.run, clients.run(load, arguments.seconds))
         try:
             # An interrupted probe would not count its pending requests, so probes of a fixed duration overlap.
@@ -155,6 +180,7 @@ def main() -> None:
     parser.add_argument("quorate")
     parser.add_argument("--limit-mib", type=int, default=256)
     parser.add_argument("--seconds", type=int, default=5, help="the minimum duration of each load")
+    parser.add_argument("--nice", type=int, default=19, help="the niceness of the heavy clients; use 0 on a busy machine")
     parser.add_argument("--only", nargs="+", default=[""], help="parts of the names of the loads to run")
     arguments = parser.parse_args()
     resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
@@ -164,8 +190,9 @@ def main() -> None:
     loads = [load for load in loads if any(part in load.name for part in arguments.only)]
     if not loads:
         parser.error("--only matches no load")
-    batches = [[load] for load in loads if load.is_single]
-    if shared := [load for load in loads if not load.is_single]:
+    batches = [[replace(load, setup=[*data(), *load.setup])] for load in loads if load.is_isolated]
+    batches += [[load] for load in loads if load.is_single]
+    if shared := [load for load in loads if not (load.is_single or load.is_isolated)]:
         batches.insert(0, [Load("none", [], 0, 0, setup=list(data())), *shared])
     print(f"{'Load':38}{'peak MiB':>9}{'put p99 ms':>12}{'read p99 ms':>13}")
     results: list[bool] = []

@@ -26,7 +26,11 @@ class Load:
     # Sent twice a second meanwhile.
     trigger: Request | None = None
     # Its requests are sent once, however long that takes, to a new member without data.
+    # With a trigger, every client sends the request, and the trigger follows once.
     is_single: bool = False
+    # It gets a new member with the data. This is for a load whose larger form is a known failure: it would exceed the limit now and then,
+    # depending on how much the allocator has kept from earlier loads.
+    is_isolated: bool = False
 
 
 def gateway(call: str, **body: object) -> Http:
@@ -111,7 +115,7 @@ def downloads() -> Iterator[Load]:
     yield Load("a lease's keys", [lease_keys, gateway("lease/timetolive", ID=LEASE, keys=True), etcd("Lease/LeaseLeases")])
     for method in ("Leader", "Observe"):
         both: list[Request] = [Grpc(f"/v3electionpb.Election/{method}", office), gateway(f"election/{method.lower()}", name=b"office")]
-        yield Load(f"election: {method}", both)
+        yield Load(f"election: {method}", both, is_isolated=method == "Observe")
     yield Load("snapshots", [etcd("Maintenance/Snapshot"), gateway("maintenance/snapshot")])
     yield Load("hashes", [etcd("Maintenance/Hash"), etcd("Maintenance/HashKV")], 1)
     yield Load("admin: values", [admin("keys/get", key=b64(b"large")), admin("keys/list", prefix=b64(b"list/"))], 10_000)
@@ -124,17 +128,30 @@ def downloads() -> Iterator[Load]:
     # The index is never reached, so each change wakes all queries, which read and wait again.
     blocking = Http("consul", "GET", f"/v1/kv/tree/0/?recurse&index={1 << 40}&wait=2s")
     change = Http("consul", "PUT", "/v1/kv/tree/0/x?flags=1")
-    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=change)
+    yield Load("Consul: blocking queries", [blocking], clients=1500, trigger=change, is_isolated=True)
     yield Load("ZooKeeper: a large node", [ZooKeeper([(4, jute(b"/large") + b"\0")] * 3)])
     yield Load("ZooKeeper: children", [ZooKeeper([(8, jute(b"/list") + b"\0")])])
+
+
+def crowds() -> Iterator[Load]:
+    """Many clients that wait for one small change."""
+    value = VALUE[:1000]
+    observe, grant = Grpc("/v3electionpb.Election/Observe", field(1, b"office")), gateway("lease/grant", ID=LEASE, TTL=3600)
+    campaign = gateway("election/campaign", name=b"office", lease=LEASE, value=value)
+    yield Load("election: 6,000 observers", [observe], len(value), 6000, setup=[grant], trigger=campaign, is_single=True)
+    # The key's index is below 10 until the change.
+    writes = [consul_txn(("set", f"key{n}", b"")) for n in range(10)]
+    query, change = Http("consul", "GET", "/v1/kv/key0?index=10&wait=10m"), consul_txn(("set", "key0", value))
+    yield Load("Consul: 12,000 blocking queries", [query], len(value), 12_000, setup=writes, trigger=change, is_single=True)
 
 
 def all_loads() -> Iterator[Load]:
     yield from uploads()
     yield from downloads()
+    yield from crowds()
     yield Load("unfinished headers", [Http(port, "GET", "/") for port in ("client", "consul", "metrics")], 1, 900, is_upload=True)
     nodes = [b"/ephemeral/%08d" % n for n in range(28_000)]
-    yield Load("end of a large session", [znodes(nodes, ephemeral=True)], clients=1)
+    yield Load("end of a large session", [znodes(nodes, ephemeral=True)], clients=1, is_isolated=True)
     # Enough nodes that the verdict does not depend on the build: 120,000 come within 2 % of the default limit.
     workers = [b"/e/worker-%08d" % n for n in range(180_000)]
     session = [znodes([b"/e"]), znodes(workers, b"x" * 20, ephemeral=True)]
