@@ -71,7 +71,7 @@ def collect(probes: "Iterable[subprocess.Popen[bytes]]", errors: Counter[str]) -
         if output:
             report = json.loads(output)
             errors.update(report["errors"])
-            latency = max(latency, report["latency_ms"]["p99"])
+            latency = max(latency, report["latency_ms"]["p99"] if report["total"] else math.inf)
         else:
             errors[f"a probe could not start: {complaint.decode().strip()}"] += 1
     return latency
