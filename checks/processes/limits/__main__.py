@@ -73,7 +73,7 @@ def collect(probes: "Iterable[subprocess.Popen[bytes]]", errors: Counter[str]) -
             errors.update(report["errors"])
             latency = max(latency, report["latency_ms"]["p99"] if report["total"] else math.inf)
         else:
-            errors[f"a probe could not start: {complaint.decode().strip()}"] += 1
+            errors[f"a probe could not start: {' '.join(complaint.decode().split())}"] += 1
     return latency
 
 
