@@ -19,6 +19,8 @@ use super::objects::{Archive, ArchiveError, Objects, Place};
 use super::peers::PeerLogs;
 use super::state::{BackupState, MAX_RETAINED_BYTES, SLOW, now};
 
+/// The feature level from which all members can read an encrypted timeline.
+const ENCRYPTION_LEVEL: u32 = 6;
 /// How long a stopped member tries to archive its last entries. The node closes its log a second later.
 const LAST_ENTRIES: Duration = Duration::from_secs(4);
 /// How long it then waits for cancelled uploads to be aborted.
@@ -221,10 +223,10 @@ impl Keeper {
         }
     }
 
-    /// Earlier releases cannot read an encrypted timeline, and clear text is not wanted. The log keeps the entries.
+    /// Releases up to 0.2.0 cannot read an encrypted timeline, and clear text is not wanted. The log keeps the entries.
     async fn wait_for_format(&self, failures: &Failures) {
         let began = Instant::now();
-        while self.options.place.1.is_some() && !self.handle.is_finalized() {
+        while self.options.place.1.is_some() && self.handle.node().feature_level() < ENCRYPTION_LEVEL {
             // A new cluster finalizes itself within moments.
             if began.elapsed() > PAUSE {
                 let reason =
