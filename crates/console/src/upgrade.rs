@@ -22,9 +22,9 @@ pub(crate) async fn upgrade(ctx: &Context, _: UpgradeRequest) -> Result<Upgrade,
             None => None,
         };
         match leaders {
-            Some(Ok(leaders)) => upgrade = leaders,
-            // A leader of an older version proves that the upgrade is not finalized.
-            Some(Err(Error::Unanswered(Unanswered::Unsupported))) => {}
+            Some(Ok(leaders)) if leaders.supported_level >= upgrade.supported_level => upgrade = leaders,
+            // A leader of an older version proves that the upgrade is not finalized. It reports on the one before.
+            Some(Ok(_) | Err(Error::Unanswered(Unanswered::Unsupported))) => {}
             _ => upgrade.stale = true,
         }
     }
