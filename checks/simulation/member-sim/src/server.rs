@@ -30,9 +30,10 @@ use cluster::{Cluster, HOME, Machines, machines};
 use faults::Faults;
 use serve::Flags;
 
-/// The feature levels of this release and of the previous one.
+/// The feature level of this release.
 const CURRENT_LEVEL: u32 = quorate_node::handshake::FEATURE_LEVEL;
-const PREVIOUS_LEVEL: u32 = CURRENT_LEVEL - 1;
+/// The level at which an upgrade begins: that of version 0.2.0, which has neither history IDs nor a witness.
+const PREVIOUS_LEVEL: u32 = quorate_node::history::HISTORY_LEVEL - 1;
 /// How long the members get to repair themselves before the operator looks.
 const SETTLING: Duration = Duration::from_secs(20);
 /// The operator gives up after this many remedies.
