@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 
 use quorate_base::NodeId;
 use quorate_node::displaced::Disposal;
-use quorate_node::handshake::FEATURE_LEVEL;
-use quorate_node::history::{HistoryFile, HistoryStatus, Provenance, Relation};
+use quorate_node::history::{HISTORY_LEVEL, HistoryFile, HistoryStatus, Provenance, Relation};
 use quorate_node::repair::{
     Absence, Audit, Ledger, RepairEvent, RepairLimit, RepairOp, RepairSetup, Verdict,
 };
@@ -201,7 +200,7 @@ fn short_log(config: &mut NodeConfig) {
 }
 
 fn unfinalized(config: &mut NodeConfig) {
-    config.features = FEATURE_LEVEL - 1;
+    config.features = HISTORY_LEVEL - 1;
 }
 
 #[test]

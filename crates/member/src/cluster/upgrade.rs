@@ -10,10 +10,11 @@ use super::changes;
 use crate::{Caller, Cluster, Code, Error, Root};
 
 /// The feature level of this version's formats and commands.
-const FINALIZED_LEVEL: u32 = 6;
+const FINALIZED_LEVEL: u32 = 7;
 
 impl Cluster {
-    /// Whether this member knows that the upgrade to this version is finalized.
+    /// Whether this member knows that the upgrade to this version is finalized. That is false again after the next
+    /// upgrade, so a feature must wait for its own level instead.
     pub fn is_finalized(&self) -> bool {
         self.has_level(FINALIZED_LEVEL)
     }
@@ -93,5 +94,17 @@ pub(crate) async fn announce(cluster: Arc<Cluster>) {
             .records
             .events
             .record(EventKind::Membership, Some(key), message.to_owned());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_finalized_level_is_that_of_a_new_cluster() {
+        let members = std::collections::BTreeMap::<NodeId, quorate::Member>::new();
+        let config = quorate::Config::new(NodeId(1), 1, "n1", members, "n1");
+        assert_eq!(config.features, FINALIZED_LEVEL);
     }
 }
