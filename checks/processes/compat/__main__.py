@@ -1,22 +1,25 @@
-"""Checks that the working tree is compatible with the released versions: its public Rust API, their stored data, and a
-rolling upgrade under load.
+"""Checks that the working tree is compatible with the released versions: its public Rust API, their stored data, a
+rolling upgrade under load, and one with a witness.
 
-The first two use the files in `fixtures`. The upgrade and `--record` build the releases from the git history into target/compat.
+The first two use the files in `fixtures`. The upgrades and `--record` build the releases from the git history into target/compat.
 The exit code is 1 if a check fails.
 """
 
 import argparse
 import functools
 import sys
+from collections.abc import Callable
 from pathlib import Path
 
-from checks.processes.compat import releases, stored, upgrade
+from checks.processes.compat import releases, stored, takeovers, upgrade
 from checks.processes.compat.api import Api, Promise, breaking_changes
 
 ACCEPTED = Path(__file__).with_name("accepted.txt")
 FIXTURES = Path(__file__).resolve().with_name("fixtures")
 # These lack the protocols that `stored` uses. The crates' own tests have fixtures of their formats.
 WITHOUT_DATA = ("0.1.0", "0.1.1")
+WITHOUT_WITNESS = (*WITHOUT_DATA, "0.1.2", "0.2.0")
+Scenario = Callable[[str, Path, Path], tuple[str, list[str]]]
 current_documentation = functools.cache(releases.current_documentation)
 current_binary = functools.cache(releases.current_binary)
 
@@ -31,9 +34,9 @@ def check_api(version: str) -> tuple[str, list[str]]:
     return f"{len(released.facts)} facts about {len(released.crates)} crates, {len(accepted)} accepted differences", problems
 
 
-def check_upgrade(version: str, released: Path | None, current: Path | None) -> tuple[str, list[str]]:
+def check_upgrade(scenario: Scenario, version: str, released: Path | None, current: Path | None) -> tuple[str, list[str]]:
     try:
-        return upgrade.check(version, released or releases.released_binary(version), current or current_binary())
+        return scenario(version, released or releases.released_binary(version), current or current_binary())
     except RuntimeError as error:
         return "aborted", [str(error)]
 
@@ -62,7 +65,7 @@ def prebuilt(argument: str) -> tuple[str, Path]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m checks.processes.compat", description=__doc__)
-    parser.add_argument("--only", action="append", choices=["api", "data", "upgrade"], help="run this check only")
+    parser.add_argument("--only", action="append", choices=["api", "data", "upgrade", "witness"], help="run this check only")
     parser.add_argument("--record", action="store_true", help="write the fixtures of the releases instead")
     parser.add_argument("--release", action="append", choices=list(releases.RELEASES), help="check against this version only")
     parser.add_argument("--binary", action="append", default=[], type=prebuilt, metavar="VERSION=PATH", help="a prebuilt release")
@@ -71,12 +74,15 @@ def main() -> int:
     checks = {
         "api": check_api,
         "data": lambda version: check_data(version, options.current),
-        "upgrade": lambda version: check_upgrade(version, dict(options.binary).get(version), options.current),
+        "upgrade": lambda version: check_upgrade(upgrade.check, version, dict(options.binary).get(version), options.current),
+        "witness": lambda version: check_upgrade(takeovers.check, version, dict(options.binary).get(version), options.current),
     }
     failed = False
     for name in options.only or checks:
         for version in options.release or releases.RELEASES:
-            if (name == "data" and version in WITHOUT_DATA) or (name == "upgrade" and options.record):
+            if (name == "data" and version in WITHOUT_DATA) or (name == "witness" and version in WITHOUT_WITNESS):
+                continue
+            if options.record and name in ("upgrade", "witness"):
                 continue
             summary, problems = record(name, version, dict(options.binary).get(version)) if options.record else checks[name](version)
             print(f"{name} {version}: {'FAILED' if problems else 'ok'} ({summary})", *problems, sep="\n  ", flush=True)
