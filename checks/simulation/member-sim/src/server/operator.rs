@@ -41,7 +41,12 @@ impl<'a> Cluster<'a> {
             // A service manager does this too.
             own.push(Start);
             named.extend(own.into_iter().map(|remedy| (remedy, machine.clone())));
+            let has_old_leader = self.has_old_leader(machine);
             for (remedy, name) in doctor::advice(machine).await {
+                // The other remedies must also work under a leader that is not upgraded yet.
+                if remedy == Upgrade && has_old_leader {
+                    continue;
+                }
                 let target = self.members.iter().find(|other| Some(other.name()) == name);
                 named.push((remedy, target.unwrap_or(machine).clone()));
             }
@@ -55,6 +60,15 @@ impl<'a> Cluster<'a> {
         }
         named.sort_by_key(|(_, machine)| machine.name());
         named
+    }
+
+    /// Whether this member follows one that runs the previous release.
+    fn has_old_leader(&self, machine: &Machine<'a>) -> bool {
+        let leader = machine.replica().and_then(|replica| {
+            let id = replica.common().leader()?;
+            self.members.iter().find(|it| id_of(&replica, it) == Some(id))
+        });
+        leader.is_some_and(|it| it.flags.borrow().features < CURRENT_LEVEL)
     }
 
     /// Carries out the most harmless remedy that is named and has not been `tried` on that member since anything more
