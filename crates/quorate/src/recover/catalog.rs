@@ -68,7 +68,7 @@ pub enum CatalogRecoveryError {
 ///
 /// `survivors` has each other remaining host, with the `last_log` of its [`host_status`](crate::Groups::host_status).
 /// They may keep running, and those that voted vote again when they have caught up. **All other hosts are removed**, and
-/// must never be started again. This also finalizes an upgrade, so all survivors must run this release.
+/// must never be started again. This also finalizes an upgrade from 0.1.2, so no survivor may run that release.
 ///
 /// # Errors
 /// See [`CatalogRecoveryError`].
