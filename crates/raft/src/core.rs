@@ -88,6 +88,9 @@ pub struct Core {
     /// A log write takes too long (`Input::DiskStalled`). This node begins no campaign until a write is
     /// durable.
     pub(crate) disk_stalled: bool,
+    /// The last term in which this process has [resigned](crate::Raft::resign). A restart forgets it, because the stored
+    /// commit index may be lower than the one that it had then.
+    pub(crate) resigned_in: Option<Term>,
     pub(crate) limits: Limits,
     pub(crate) out: Effects,
     pub(crate) notes: Vec<Note>,
@@ -146,6 +149,7 @@ impl Core {
             leases,
             fast_election: None,
             disk_stalled: false,
+            resigned_in: None,
             limits,
             out: Effects::default(),
             notes: Vec::new(),

@@ -9,6 +9,9 @@
 //! candidate that one of them has voted for, since that member has compared the logs, or whose log ends in a later term,
 //! since the leader of that term had all committed entries.
 //!
+//! A leader that has resigned commits nothing more in its term, so it can *open* its cover: the witness then votes for any
+//! candidate whose log reaches that leader's commit index.
+//!
 //! Whatever a version of the record proves stays true. So a read may be outdated, and a write may take effect long after
 //! it has timed out. Only a write that replaces another version than the one it was computed from is unsafe.
 
@@ -90,7 +93,7 @@ pub struct Cover {
     pub term: Term,
     /// That leader's commit index when it wrote it.
     pub commit: Index,
-    /// Each of them durably has an entry of that term.
+    /// Each of them durably has an entry of that term. An open cover lists all members instead.
     pub members: BTreeSet<NodeId>,
 }
 
@@ -109,14 +112,17 @@ pub struct Record {
 
 impl Record {
     /// Whether the log of a candidate with these votes has every entry that the witness has acknowledged.
-    fn accepts_log(&self, core: &Core, votes: &BTreeMap<NodeId, bool>) -> bool {
-        let has_voted = |id| votes.get(id) == Some(&true);
+    fn accepts_log(&self, core: &Core, has_voted: impl Fn(&NodeId) -> bool) -> bool {
         let (last, cover) = (core.log.last(), &self.cover);
         // A member of the cover may have been restored from an older copy, and then votes for a log that is too short.
         // A leader takes over without a new term, so that copy can have the cover's term. Only the index reveals it.
         let reaches_cover = last.term == cover.term && last.index >= cover.commit;
         last.term > cover.term || (reaches_cover && cover.members.iter().any(has_voted))
     }
+}
+
+fn granted(votes: &BTreeMap<NodeId, bool>) -> impl Fn(&NodeId) -> bool {
+    |id| votes.get(id) == Some(&true)
 }
 
 impl Raft {
@@ -148,14 +154,20 @@ impl Raft {
     /// Whether the witness's vote would decide, and its cover says that this node may lack committed entries.
     pub fn is_outdated_by(&self, record: &Record) -> bool {
         let votes = self.votes_of_half();
-        votes.is_some_and(|votes| self.is_own(record) && !record.accepts_log(&self.core, votes))
+        votes.is_some_and(|votes| self.is_own(record) && !record.accepts_log(&self.core, granted(votes)))
+    }
+
+    /// Whether the witness would accept this node's log, whoever else voted for it.
+    #[doc(hidden)]
+    pub fn is_electable_by(&self, record: &Record) -> bool {
+        self.is_own(record) && record.accepts_log(&self.core, |id| *id == self.core.id)
     }
 
     /// The version after `record` in which the witness votes for this candidate, if it may. A pre-candidate writes nothing.
     pub fn record_with_vote(&self, record: &Record) -> Option<Record> {
         let (core, votes) = (&self.core, self.votes_of_half()?);
         let is_new_term = matches!(self.role, Role::Candidate(_)) && core.term > record.term;
-        (self.is_own(record) && is_new_term && record.accepts_log(core, votes)).then(|| Record {
+        (self.is_own(record) && is_new_term && record.accepts_log(core, granted(votes))).then(|| Record {
             term: core.term,
             vote: Some(core.id),
             ..record.clone()
@@ -183,6 +195,28 @@ impl Raft {
         })
     }
 
+    /// Makes a leader step down, so that it may open its cover.
+    #[doc(hidden)]
+    pub fn resign(&mut self, why: StepDown) {
+        if matches!(self.role, Role::Leader(_)) {
+            let (term, leader) = (self.core.term, None);
+            self.stepped = true;
+            self.core.resigned_in = Some(term);
+            self.core.note(None, NoteKind::SteppedDown(why));
+            self.transition(Some(Next::Follower { term, leader }));
+        }
+    }
+
+    /// The version after `record` in which the cover is open, if this node has written that cover and resigned.
+    #[doc(hidden)]
+    pub fn record_with_open_cover(&self, record: &Record) -> Option<Record> {
+        let mut next = record.clone();
+        next.cover.commit = self.core.commit;
+        next.cover.members.extend(self.config().members());
+        let has_resigned = self.core.resigned_in == Some(record.cover.term);
+        (self.is_own(record) && has_resigned && next != *record).then_some(next)
+    }
+
     /// Takes a version of the record that is or was in the store: it has been read, or its write has succeeded.
     pub fn step_witness(&mut self, record: &Record) {
         if !self.is_own(record) {
@@ -200,7 +234,9 @@ impl Raft {
                 let (term, leader) = (record.term, None);
                 Some(Next::Follower { term, leader })
             }
-            Role::PreCandidate(role) if record.accepts_log(core, &role.votes) => role.on_witness_vote(core),
+            Role::PreCandidate(role) if record.accepts_log(core, granted(&role.votes)) => {
+                role.on_witness_vote(core)
+            }
             Role::Candidate(role) if record.term == core.term && record.vote == Some(core.id) => {
                 reached!("raft.witness.votes");
                 role.on_witness_vote(core)

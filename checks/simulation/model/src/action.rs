@@ -59,6 +59,8 @@ pub enum Stimulus {
     Cover(ParcelId, u8),
     /// A leader with a witness campaigns for the next term.
     Renew,
+    /// A leader with a witness steps down, and opens its cover whenever it reads the record.
+    Resign,
 }
 
 /// How a node's driver reacts to a stimulus.
@@ -140,6 +142,7 @@ impl Stimulus {
             Stimulus::Fill(to) => format!("reads the log for n{to}"),
             Stimulus::Cover(id, bits) => format!("covers {bits:b} after {}", parcel(*id)),
             Stimulus::Renew => "renews its term".into(),
+            Stimulus::Resign => "resigns".into(),
         }
     }
 }

@@ -258,6 +258,7 @@ impl Player<'_> {
                 self.act(node(0)?, Stimulus::Cover(self.current_record(node(0)?)?, bits))?;
             }
             "renew" => self.act(node(0)?, Stimulus::Renew)?,
+            "resign" => self.act(node(0)?, Stimulus::Resign)?,
             "hint" => self.act(node(0)?, Stimulus::Hint)?,
             "stall" => self.act(node(0)?, Stimulus::Stall)?,
             "reach" => self.act(node(0)?, Stimulus::Reachable(node(1)?))?,

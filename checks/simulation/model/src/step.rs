@@ -120,6 +120,9 @@ impl Step<'_> {
                 self.post(self.node.id(), What::Swap(Version(number + 1, next)));
             }
             Stimulus::Renew => self.act(&Cause::Other, Raft::renew_term),
+            Stimulus::Resign => self.act(&Cause::Other, |raft| {
+                raft.resign(quorate_raft::StepDown::QuorumLost)
+            }),
         }
         Some(())
     }
@@ -221,7 +224,11 @@ impl Step<'_> {
             }
             What::Record(Version(number, record)) => {
                 self.act(&Cause::Other, |raft| raft.step_witness(record));
-                if let Some(next) = self.node.raft.record_with_vote(record) {
+                let raft = &self.node.raft;
+                for next in [raft.record_with_vote(record), raft.record_with_open_cover(record)]
+                    .into_iter()
+                    .flatten()
+                {
                     self.post(self.node.id(), What::Swap(Version(number + 1, next)));
                 }
             }

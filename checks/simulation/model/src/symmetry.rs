@@ -150,6 +150,7 @@ pub(crate) fn original_action(
         | Stimulus::Stall
         | Stimulus::Cover(..)
         | Stimulus::Renew
+        | Stimulus::Resign
         | Stimulus::Hint) => same,
     };
     Action {

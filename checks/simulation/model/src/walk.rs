@@ -217,7 +217,7 @@ impl<'a> Walk<'a> {
                 }
             }
             Stimulus::Cover(..) => Group::Covers,
-            Stimulus::Fire(Timer::Election) | Stimulus::Renew => Group::Campaigns,
+            Stimulus::Fire(Timer::Election) | Stimulus::Renew | Stimulus::Resign => Group::Campaigns,
             Stimulus::Fire(_) => Group::Ticks,
             Stimulus::Persist(_) => Group::Persists,
             Stimulus::Fill(_) => Group::Fills,

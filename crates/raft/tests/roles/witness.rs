@@ -261,3 +261,26 @@ fn only_a_steady_leader_with_a_witness_renews_its_term() {
     node.raft.step(Input::Message { from: N3, message });
     assert!(node.raft.is_removed() && !renews(&node));
 }
+
+#[test]
+fn only_the_process_that_has_resigned_opens_its_cover() {
+    let covered = record(3, None, (3, 1, &[1, 2]));
+    let mut node = after(Leader, &covered);
+    assert_eq!(node.raft.record_with_open_cover(&covered), None);
+    node.raft.resign(StepDown::DiskStalled);
+    assert_eq!(node.raft.role(), Follower);
+    let open = record(3, None, (3, 4, &[1, 2, 3, 4]));
+    assert_eq!(node.raft.record_with_open_cover(&covered), Some(open.clone()));
+    let earlier = record(2, None, (2, 1, &[1, 2]));
+    for other in [
+        open,
+        earlier.clone(),
+        record(4, None, (4, 1, &[3, 4])),
+        Record { id: 8, ..covered },
+    ] {
+        assert_eq!(node.raft.record_with_open_cover(&other), None);
+    }
+    let mut follower = node_in(Follower);
+    follower.raft.resign(StepDown::DiskStalled);
+    assert_eq!(follower.raft.record_with_open_cover(&earlier), None);
+}

@@ -71,7 +71,7 @@ pub(super) fn spend(tables: &Tables, left: Bounds, what: Stimulus, how: How) -> 
         Stimulus::Compact(_) => take(|b| &mut b.compactions)?,
         Stimulus::Flush => take(|b| &mut b.flushes)?,
         Stimulus::Change(_) => take(|b| &mut b.changes)?,
-        Stimulus::Cover(..) => take(|b| &mut b.covers)?,
+        Stimulus::Cover(..) | Stimulus::Resign => take(|b| &mut b.covers)?,
         Stimulus::Transfer(_) => take(|b| &mut b.transfers)?,
         Stimulus::Stall
         | Stimulus::Hint
@@ -155,7 +155,7 @@ pub(super) fn possible(tables: &Tables, rules: &Rules, state: &State) -> Vec<(u3
         let arriving = arriving.map(|id| Stimulus::Deliver(*id));
         let mut own = stimuli(node, &others, ghost, rules);
         if node.raft.role() == RoleKind::Leader && !ghost.witnesses.is_empty() {
-            own.push(Stimulus::Renew);
+            own.extend([Stimulus::Renew, Stimulus::Resign]);
             // A write that was computed from an earlier version can have no effect.
             let is_current = |parcel: &Parcel| matches!(&parcel.what, What::Record(it) if parcel.to == at && ghost.witnesses.contains(it));
             for id in state
