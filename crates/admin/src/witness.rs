@@ -6,7 +6,7 @@ use crate::{Id, Missing};
 requests! {
     /// Tells what each member knows about the witness. It works without a leader.
     "witness" Read: WitnessRequest -> Witness {
-        /// Whether each member reads the record now. Otherwise its view may be a minute old.
+        /// Whether each member reads and writes the record now. Otherwise its view may be a minute old.
         pub check: bool,
     }
 
@@ -43,7 +43,7 @@ records! {
         pub id: Id,
         /// Its name.
         pub name: String,
-        /// Whether it has written the record, and its last request has succeeded.
+        /// Whether it could take over: it can read and write the record, and that accepts its log.
         pub ready: bool,
         /// Why it cannot use the witness. `None` also until its first attempt has ended.
         pub problem: Option<String>,

@@ -181,6 +181,12 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Advice> {
         } else if is(WitnessProblem::Missing) || is(WitnessProblem::RolledBack) {
             "The leader creates a new record within a minute, once a majority of the voters is running."
                 .to_owned()
+        } else if is(WitnessProblem::Unregistered) {
+            remedies.push((Start, None));
+            format!(
+                "Stop {name} if it is a copy. If it has moved, start the other voters, so that a majority can register \
+                 its address; `quorate member update` does that by hand."
+            )
         } else {
             format!(
                 "Check the store at {url}, and the credentials of {name}. Until then, {name} cannot take over."
@@ -200,22 +206,19 @@ fn finding(severity: Severity, message: String, fix: &str) -> Finding {
     }
 }
 
-/// Asks a member for its view of the witness. With `CHECK`, it reads the record first.
+/// Asks a member for its view of the witness. With `CHECK`, it reads and writes the record first.
 #[derive(Clone, Serialize, Deserialize)]
 pub(crate) struct WitnessQuestion<const CHECK: bool> {}
 
 impl<const CHECK: bool> Question for WitnessQuestion<CHECK> {
     const NAME: &'static str = if CHECK { "check-witness" } else { "witness" };
-    const TIMEOUT: Duration = Duration::from_secs(if CHECK { 3 } else { 1 });
+    const TIMEOUT: Duration = Duration::from_millis(if CHECK { 4400 } else { 1000 });
     type Answer = WitnessView;
 
     async fn answer(self, console: &Console, root: &Root) -> Result<WitnessView, Error> {
         let handles = &console.handles;
         let status = if CHECK {
-            handles
-                .cluster
-                .check_witness(root, Self::TIMEOUT - Duration::from_secs(1))
-                .await
+            handles.cluster.check_witness(root, Duration::from_secs(4)).await
         } else {
             handles.cluster.witness(root)
         };

@@ -76,6 +76,8 @@ pub struct Node {
     /// `None` unless the configuration has a witness.
     witness: Option<Box<Client>>,
     initial_witness: Option<String>,
+    /// See [`Node::set_registered`].
+    is_registered: bool,
     /// See [`Event::AvoidLeading`].
     avoids_leading: bool,
     /// The state machine keeps everything up to here in a crash.
@@ -132,6 +134,7 @@ impl Node {
             history: None,
             witness: None,
             initial_witness: None,
+            is_registered: true,
             avoids_leading: false,
             machine_durable: start.durable,
             retention: None,
@@ -154,6 +157,7 @@ impl Node {
         }
         match event {
             Event::Wake => self.on_wake(),
+            Event::Peer { .. } if !self.is_registered && self.would_complete_half() => {}
             Event::Peer { from, message } => {
                 if !self
                     .rollbacks
@@ -544,15 +548,19 @@ impl Node {
             self.raft.step(Input::Fired(timer));
             self.drain_core();
         }
+        self.report_hung_disk();
+        self.changes.expire(self.now, &self.raft, &mut self.out);
+        self.proposals.expire(&self.raft, self.now, &mut self.out);
+        self.reads.expire(self.now, &mut self.out);
+        self.outgoing.expire(self.now, &mut self.out);
+    }
+
+    fn report_hung_disk(&mut self) {
         if self.hanging.must_report(self.now, &self.writes, &self.raft) {
             reached!("node.disk.hangs");
             self.raft.step(Input::DiskStalled);
             self.drain_core();
         }
-        self.changes.expire(self.now, &self.raft, &mut self.out);
-        self.proposals.expire(&self.raft, self.now, &mut self.out);
-        self.reads.expire(self.now, &mut self.out);
-        self.outgoing.expire(self.now, &mut self.out);
     }
 
     /// A leader notes which entries others have made durable before its own disk.

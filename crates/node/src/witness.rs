@@ -3,18 +3,22 @@
 //!
 //! | Situation | Decision |
 //! | --- | --- |
-//! | A leader has only half of the voters: the others have exited, are silent for T/2, or lag by 2T | It writes a cover. |
+//! | A leader has only half of the voters: the others have exited, are silent for T/2, or lag by 2T | It tests its disk, and writes a cover. |
 //! | A candidate has half of the votes, and has had no leader for T or the others have exited | It asks for the vote. |
 //! | A majority has kept up with a covered leader for a while | The leader renews its term. |
+//! | A covered leader shuts down, or its disk hangs | It resigns, and opens its cover. |
+//! | A covered leader finds the record of another history | It resigns. |
 //! | The record is missing or replaced | A leader with a majority creates another. |
 //! | The record was rolled back | This node retires it, by erasing its identity. |
-//! | Otherwise | Every member reads the record once a minute. |
+//! | Otherwise | Every member rewrites the record once a minute, with its latest committed entry. |
 //!
 //! T is the election timeout. A leader acts sooner than a candidate, so it keeps leading if the halves lose each other.
 
 pub(crate) mod client;
+mod cover;
 mod format;
 mod reach;
+mod session;
 
 use std::collections::BTreeSet;
 
@@ -25,6 +29,8 @@ pub use format::Stored;
 
 /// From this feature level on, a cluster can have a witness.
 pub const WITNESS_LEVEL: u32 = 6;
+/// From this feature level on, the record has [`Stored::committed`].
+const COMMITTED_LEVEL: u32 = 7;
 
 /// A request to the store. The driver must answer it with [`Node::step_witness`](crate::Node::step_witness) within a few
 /// seconds, unless a later request has replaced it.
@@ -64,7 +70,7 @@ pub enum Problem {
     /// A write has found another version than it expected.
     #[error("the record is being changed by someone else")]
     Conflict,
-    /// There is no record.
+    /// There is no record with the identity that the configuration names.
     #[error("the record has been deleted")]
     Missing,
     /// Something else is stored there.
@@ -76,6 +82,9 @@ pub enum Problem {
     /// The store has accepted a write whose condition was false.
     #[error("the store ignores conditional writes, so both halves of the cluster could win")]
     Unconditional,
+    /// This process may be a copy of the member.
+    #[error("it does not run at its registered peer address, so it may be a copy")]
+    Unregistered,
 }
 
 /// What a member knows about its cluster's witness.
@@ -84,9 +93,9 @@ pub enum Problem {
 pub struct WitnessStatus {
     /// Where the record is.
     pub location: String,
-    /// This member has written the record, and its last request has succeeded.
+    /// This member could take over: its last read and its last write have succeeded, and the record accepts its log.
     pub is_ready: bool,
-    /// Why it is not ready. `None` until the first attempt has ended.
+    /// Why it is not ready. `None` until the first attempt has ended, and while only its log is too old.
     pub problem: Option<Problem>,
     /// The members that a write needs, while this member leads and that is less than a majority of an even number of
     /// voters, or only itself until a new voter has caught up.

@@ -175,6 +175,20 @@ impl Writes {
         self.number(now, None, None, records)
     }
 
+    /// A write that only repeats the hard state, to show that the disk works.
+    pub(crate) fn of_probe(&mut self, now: Nanos, hard: &HardState) -> LogOp {
+        self.number(now, None, None, vec![state_record(hard)])
+    }
+
+    /// The number that the next write gets.
+    pub(crate) fn next_id(&self) -> WriteId {
+        self.last + 1
+    }
+
+    pub(crate) fn is_durable(&self, id: WriteId) -> bool {
+        id < self.in_flight.front().map_or(self.next_id(), |write| write.id)
+    }
+
     fn number(
         &mut self,
         now: Nanos,

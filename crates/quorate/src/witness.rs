@@ -193,13 +193,19 @@ impl<S: StateMachine> Handle<S> {
         self.shared().witness.status.borrow().clone()
     }
 
-    /// Like [`witness`](Handle::witness), which may be a minute old, but also reads the record now.
+    /// Like [`witness`](Handle::witness), which may be a minute old, but first reads and writes the record.
     pub async fn check_witness(&self, timeout: Duration) -> Option<WitnessStatus> {
+        self.witness()?;
+        let (reply, checked) = oneshot::channel();
+        self.shared().inbox.request(Request::CheckWitness(reply));
+        let why = match tokio::time::timeout(timeout, checked).await {
+            Ok(Ok(())) => return self.witness(),
+            Ok(Err(_)) => "this member has stopped".to_owned(),
+            Err(_) => format!("no response within {timeout:?}"),
+        };
         let mut status = self.witness()?;
-        let place = Place::new(&self.shared().witness, status.location.clone(), Duration::ZERO);
-        if let Err(problem) = (Place { timeout, ..place }).read().await {
-            (status.is_ready, status.problem) = (false, Some(problem));
-        }
+        status.is_ready = false;
+        status.problem.get_or_insert(WitnessProblem::Unreachable(why));
         Some(status)
     }
 

@@ -26,7 +26,7 @@ The members connect to the store, so they need its credentials: the AWS_* variab
     },
     /// Show whether each member can use the witness
     #[command(
-        after_help = "Example:\n  quorate witness status\n\nEach member reads the record. The exit code is 1 if one cannot, is down, or has taken over."
+        after_help = "Example:\n  quorate witness status\n\nEach member reads and writes the record. The exit code is 1 if one cannot, is down, or has taken over."
     )]
     Status(ClientArgs),
     /// Remove the witness
@@ -64,7 +64,7 @@ fn describe(witness: &Witness) -> String {
         let state = match view.problem {
             _ if view.ready => "reaches it",
             Some(_) => "cannot use it",
-            None => "has not reached it yet",
+            None => "could not take over yet",
         };
         text += &paragraph("  ", &format!("{} {state}", view.name));
     }

@@ -13,7 +13,7 @@ impl Cluster {
         self.node().witness()
     }
 
-    /// The same after reading the record, for at most this long.
+    /// The same after reading and writing the record, for at most this long.
     pub async fn check_witness(&self, _root: &Root, timeout: Duration) -> Option<WitnessStatus> {
         self.node().check_witness(timeout).await
     }

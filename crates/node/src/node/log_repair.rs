@@ -28,11 +28,7 @@ impl Node {
             return;
         }
         reached!("node.log.checkpoint");
-        let hard = HardState {
-            term: self.raft.term(),
-            vote: self.raft.vote(),
-            commit: self.raft.commit(),
-        };
+        let hard = self.hard_state();
         let checkpoint = self.meta_at(covered);
         let op = self
             .writes
@@ -71,6 +67,14 @@ impl Node {
         self.compact_through = self.compact_through.max(repair.through.min(self.raft.applied()));
         self.compact();
         !self.applier.is_stopped() && self.machine_durable < repair.through.min(self.raft.applied())
+    }
+
+    pub(super) fn hard_state(&self) -> HardState {
+        HardState {
+            term: self.raft.term(),
+            vote: self.raft.vote(),
+            commit: self.raft.commit(),
+        }
     }
 
     /// The last entry that the durable state machine covers.

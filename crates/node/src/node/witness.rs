@@ -1,6 +1,7 @@
 //! Connects the [witness](crate::witness) to the rest of a node. None of this runs while the cluster has none.
 
 use quorate_base::NodeId;
+use quorate_raft::quorum::has_quorum;
 use quorate_raft::witness::Witness;
 use quorate_raft::{Body, Change, Message, RoleKind, Timer};
 
@@ -31,6 +32,45 @@ impl Node {
         self.now = self.now.max(now);
         self.drain_core();
         self.with_witness(|client, cx| client.step(cx, number, reply));
+    }
+
+    /// Whether this process runs at its address in the membership. If not, it may be a copy beside its original, and
+    /// takes part in no quorum that needs the witness.
+    #[doc(hidden)]
+    pub fn set_registered(&mut self, is_registered: bool) {
+        self.is_registered = is_registered;
+    }
+
+    /// Has the record read and written now. Returns a ticket for [`has_checked_witness`](Node::has_checked_witness).
+    #[doc(hidden)]
+    pub fn check_witness(&mut self) -> u64 {
+        self.witness.as_mut().map_or(0, |client| client.check())
+    }
+
+    /// Whether the status reflects the check with this ticket, or no check is possible.
+    #[doc(hidden)]
+    pub fn has_checked_witness(&self, ticket: u64) -> bool {
+        !self.is_registered
+            || self
+                .witness
+                .as_ref()
+                .is_none_or(|client| client.has_checked(ticket))
+    }
+
+    /// Prepares a shutdown, so that any half with all committed entries can continue later. Returns false for as long as
+    /// that needs more steps.
+    #[doc(hidden)]
+    pub fn leave_witness(&mut self) -> bool {
+        let mut has_left = true;
+        self.with_witness(|client, cx| has_left = client.leave(cx));
+        has_left
+    }
+
+    /// Whether this voter reaches no majority, so that only a quorum with the witness could count it.
+    pub(super) fn would_complete_half(&self) -> bool {
+        let config = self.raft.config();
+        let has_vote = config.witness_id().is_some() && config.is_voter(self.raft.id());
+        has_vote && !has_quorum(config, |id| self.changes.levels.is_connected(id))
     }
 
     pub(super) fn update_witness(&mut self) {
@@ -65,6 +105,8 @@ impl Node {
             now: self.now,
             is_fit: self.is_fit_to_serve(),
             history: self.history().and_then(|history| history.id()),
+            is_registered: self.is_registered,
+            writes: &self.writes,
             raft: &mut self.raft,
         };
         let Some(client) = self
@@ -75,6 +117,7 @@ impl Node {
             return;
         };
         run(client, &mut cx);
+        let probe = client.disk_probe();
         if let Some(change) = client
             .change
             .take()
@@ -83,10 +126,16 @@ impl Node {
             self.changes.begin_own(self.now, change, &mut self.out);
         }
         self.drain_core();
+        // A leader that has just resigned must not campaign with that disk.
+        self.report_hung_disk();
+        if probe == Some(self.writes.next_id()) {
+            let op = self.writes.of_probe(self.now, &self.hard_state());
+            self.out.effects.log.push(op);
+        }
     }
 
     fn is_fit_to_serve(&self) -> bool {
-        !self.repairs.refuses_requests && !self.full_disk.is_out()
+        self.is_registered && !self.repairs.refuses_requests && !self.full_disk.is_out()
     }
 
     pub(super) fn witness_postpones(&self, timer: Timer) -> bool {

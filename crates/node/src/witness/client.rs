@@ -1,71 +1,41 @@
-//! A node's dealings with one record of the witness: which request is due, and what its reply means. There is one
-//! request at a time, so the versions that it sees never go back unless the store has.
+//! A node's requests to the witness's store: which one is due, and what its reply means.
 
 use std::collections::BTreeSet;
 
-use quorate_base::{Backoff, NodeId, Term};
+use quorate_base::{Backoff, LogId, NodeId, Term};
 use quorate_marks::reached;
 use quorate_raft::quorum::{has_quorum, has_quorum_with_witness};
 use quorate_raft::witness::{Record, Witness};
-use quorate_raft::{Change, Promote, Raft, RoleKind, Timer};
+use quorate_raft::{Change, Promote, Raft, RoleKind, StepDown, Timer, WriteId};
 
+use super::cover::{Covering, Resignation};
 use super::reach::Reach;
-use super::{Operation, Problem, Reply, Request, Stored, WitnessStatus};
+use super::session::{Kind, Pending, Session, outdated_by};
+use super::{COMMITTED_LEVEL, Operation, Problem, Reply, Request, Stored, WitnessStatus};
 use crate::config::NodeConfig;
 use crate::event::Nanos;
+use crate::writes::Writes;
 
 const CHECK_INTERVAL: Nanos = 60 * 1_000_000_000;
-
-// The other periods are in election timeouts.
-/// The pause after a check or a creation has failed.
+/// The election timeouts between reads after a failure, and under a cover, which a recovery may revoke.
 const RECHECK: Nanos = 5;
-/// A follower that answers is waited for until it lags by this much.
-const MAX_LAG: Nanos = 2;
-/// How long a majority must have kept up before a cover ends: at first, and at most if the link keeps failing.
-const HOLD: (Nanos, Nanos) = (1, 64);
 
 /// What a decision depends on.
 pub(crate) struct Context<'a> {
     pub now: Nanos,
     pub raft: &'a mut Raft,
+    pub writes: &'a Writes,
     /// Whether this node could serve clients. If not, it must not lock the other half out.
     pub is_fit: bool,
+    pub is_registered: bool,
     pub history: Option<u64>,
 }
 
-/// What a node wants from the witness.
+/// What a node urgently wants to write.
 enum Need {
     Vote,
     Cover(BTreeSet<NodeId>),
-}
-
-/// What a node knows about the record with one identity.
-#[derive(Debug, Default)]
-struct Session {
-    id: Option<u64>,
-    /// The latest version seen.
-    latest: Option<Stored>,
-    /// The store's name for it, unless it has probably been replaced.
-    version: Option<String>,
-    /// The store does not have it, or has a version that has forgotten votes.
-    is_lost: bool,
-    /// Later versions of a record that was rolled back are no better.
-    was_rolled_back: bool,
-    /// Only a write shows that this member has the permission for it, so the first check includes one.
-    has_written: bool,
-    /// The last term in which this node has sent a cover, which may have been written whatever the reply was.
-    covered_in: Term,
-    pending: Option<Pending>,
-    /// No urgent request is sent before this time, and no other one before the second.
-    retry_at: Nanos,
-    check_at: Nanos,
-}
-
-#[derive(Clone, Copy, Debug)]
-struct Pending {
-    number: u64,
-    is_urgent: bool,
-    is_write: bool,
+    Resign(Resignation),
 }
 
 /// See the module.
@@ -74,13 +44,16 @@ pub(crate) struct Client {
     election: Nanos,
     nonce: u64,
     last_number: u64,
+    /// A caller waits for the result of a request with this number or a higher one, and the last that had a result.
+    wanted: u64,
+    checked: u64,
     reach: Reach,
     session: Session,
+    covering: Covering,
     retries: Backoff<Nanos>,
-    hold: Backoff<Nanos>,
-    /// When the term is renewed if the majority keeps up, and when that last happened.
-    renew_at: Option<Nanos>,
-    renewed_at: Nanos,
+    /// A new record that gets its vote once the configuration has dropped the lost one.
+    replacement: Option<u64>,
+    is_leaving: bool,
     pub status: WitnessStatus,
     pub request: Option<Request>,
     /// A membership change to begin at once.
@@ -95,12 +68,14 @@ impl Client {
             election,
             nonce: config.nonce,
             last_number: 0,
+            wanted: 0,
+            checked: 0,
             reach: Reach::new(config, now),
             session: Session::default(),
+            covering: Covering::new(election),
             retries: Backoff::new(election / 100 + 1, election),
-            hold: Backoff::new(HOLD.0 * election, HOLD.1 * election),
-            renew_at: None,
-            renewed_at: 0,
+            replacement: None,
+            is_leaving: false,
             status: WitnessStatus::default(),
             request: None,
             change: None,
@@ -114,6 +89,32 @@ impl Client {
 
     pub fn set_gone(&mut self, peer: NodeId, is_gone: bool) {
         self.reach.set_gone(peer, is_gone);
+        if is_gone {
+            self.covering.peer_has_exited();
+        }
+    }
+
+    /// The log write that a cover waits for. The node makes one if there is no other.
+    pub fn disk_probe(&self) -> Option<WriteId> {
+        self.covering.probe
+    }
+
+    pub fn check(&mut self) -> u64 {
+        self.wanted = self.last_number + 1;
+        self.wanted
+    }
+
+    pub fn has_checked(&self, ticket: u64) -> bool {
+        self.checked >= ticket || self.session.id.is_none()
+    }
+
+    /// The node shuts down. Returns whether nothing is left to write.
+    pub fn leave(&mut self, cx: &mut Context) -> bool {
+        self.is_leaving = true;
+        if self.covering.may_be_in_force(cx.raft) {
+            self.covering.resign(cx.raft, StepDown::QuorumLost);
+        }
+        self.need(cx).is_none()
     }
 
     /// Whether this timer must start again instead of firing. A slow store must not cost a candidate its term, nor a
@@ -133,11 +134,14 @@ impl Client {
     pub fn update(&mut self, cx: &mut Context) {
         self.follow_config(cx.raft);
         self.reach.update(cx.now, cx.raft);
-        self.end_cover(cx);
+        self.covering.update(cx, &self.reach);
         if let Some(need) = self.need(cx) {
             self.pursue(cx, need);
-        } else if self.session.pending.is_none() && cx.now >= self.session.check_at {
+        } else if self.session.pending.is_none() && cx.is_registered && cx.raft.role() != RoleKind::Candidate
+        {
+            // A candidate keeps the version of its pre-vote instead.
             self.maintain(cx);
+            self.session.version = None;
         }
         self.publish(cx.raft);
         let Session {
@@ -145,7 +149,7 @@ impl Client {
         } = self.session;
         let is_campaigning = matches!(cx.raft.role(), RoleKind::PreCandidate | RoleKind::Candidate);
         let asks_at = is_campaigning.then_some(self.reach.led_at + self.election);
-        let deadlines = [Some(retry_at), Some(check_at), asks_at, self.renew_at];
+        let deadlines = [Some(retry_at), Some(check_at), asks_at, self.covering.renew_at];
         self.deadline = deadlines.into_iter().flatten().filter(|at| *at > cx.now).min();
     }
 
@@ -154,9 +158,11 @@ impl Client {
             return;
         };
         if (location, id) != (&self.status.location, self.session.id) {
-            // A leader drops a lost record in the step that finds the loss. The problem stays until the next record
-            // exists, or it would never be reported.
+            // The problem stays until the next record has its vote, or it might never be reported.
             let awaits_record = self.session.is_lost && id.is_none();
+            self.replacement
+                .take_if(|_| !awaits_record || location != self.status.location);
+            self.covering.sent_in = Term::ZERO;
             self.session = Session {
                 id,
                 ..Session::default()
@@ -187,27 +193,29 @@ impl Client {
         if raft.leader().is_some() {
             self.status.outdated_by = None;
         }
-    }
-
-    fn keeps_up(&self, now: Nanos, id: NodeId) -> bool {
-        self.reach.keeps_up(now, id, MAX_LAG * self.election)
-    }
-
-    /// Whether the members that keep up with this leader are a quorum only with the witness.
-    fn has_half(&self, cx: &Context) -> bool {
-        let (config, keeps_up) = (cx.raft.config(), |id| self.keeps_up(cx.now, id));
-        !has_quorum(config, keeps_up) && has_quorum_with_witness(config, keeps_up)
+        let may_need_vote = voters.len().is_multiple_of(2) && voters.contains(&raft.id());
+        let is_accepted = |it: &Stored| !may_need_vote || raft.is_electable_by(&it.record);
+        self.status.is_ready = self.session.can_write == Some(true)
+            && self.status.problem.is_none()
+            && self.status.outdated_by.is_none()
+            && self.session.latest.as_ref().is_some_and(is_accepted);
     }
 
     fn need(&self, cx: &Context) -> Option<Need> {
-        if self.session.is_lost || !cx.is_fit {
+        if self.session.is_lost || self.session.id.is_none() {
+            return None;
+        }
+        if let Some(resignation) = self.covering.resignation {
+            return Some(Need::Resign(resignation));
+        }
+        if !cx.is_fit || self.is_leaving {
             return None;
         }
         if cx.raft.role() == RoleKind::Leader {
-            return (cx.raft.cover().is_none() && self.has_half(cx)).then(|| {
+            return self.covering.probe.map(|_| {
                 let config = cx.raft.config();
                 let voters = config.voters.union(&config.outgoing).copied();
-                let members = voters.filter(|id| self.keeps_up(cx.now, *id));
+                let members = voters.filter(|id| self.reach.keeps_up(cx.now, *id));
                 Need::Cover(members.chain([cx.raft.id()]).collect())
             });
         }
@@ -215,117 +223,130 @@ impl Client {
         let missing = cx.raft.needs_witness_instead_of()?;
         let has_waited = cx.now >= self.reach.led_at + self.election;
         let have_exited = missing.iter().all(|id| self.reach.is_gone(*id));
-        (self.session.id.is_some() && (has_waited || have_exited)).then_some(Need::Vote)
+        (has_waited || have_exited).then_some(Need::Vote)
     }
 
     fn pursue(&mut self, cx: &mut Context, need: Need) {
-        let session = &mut self.session;
+        let session = &self.session;
         if session.pending.is_some_and(|it| it.is_urgent) || cx.now < session.retry_at {
             return;
         }
-        // A pre-vote always reads. With an outdated version, a member that is cut off would raise its term in vain.
-        let is_known = session.version.is_some() && cx.raft.role() != RoleKind::PreCandidate;
-        let Some(latest) = session
+        let is_usable = |it: &&Stored| match need {
+            // A pre-vote always reads. With an outdated version, a member that is cut off would raise its term in vain.
+            Need::Vote | Need::Cover(_) => {
+                cx.raft.role() != RoleKind::PreCandidate && it.record.term <= cx.raft.term()
+            }
+            Need::Resign(_) => true,
+        };
+        let Some((latest, _)) = session
             .latest
             .as_ref()
-            .filter(|it| is_known && it.record.term <= cx.raft.term())
+            .filter(is_usable)
+            .zip(session.version.as_ref())
         else {
-            return self.send(cx.now, Operation::Read, true);
+            return self.send(cx.now, Operation::Read, Kind::Read, true);
         };
-        let next = match &need {
-            Need::Vote => cx.raft.record_with_vote(&latest.record),
-            Need::Cover(members) => cx.raft.record_with_cover(&latest.record, members),
-        };
-        if let Some(next) = next {
-            if matches!(need, Need::Cover(_)) {
-                session.covered_in = cx.raft.term();
+        let record = &latest.record;
+        match need {
+            Need::Vote => {
+                if let Some(next) = cx.raft.record_with_vote(record)
+                    && outdated_by(cx.raft, latest).is_none()
+                {
+                    self.write(cx, next, Kind::Replace, true);
+                }
             }
-            self.write(cx.now, next, true);
-        }
-    }
-
-    /// Begins a new term once this term's cover is no longer needed, or no longer helps.
-    fn end_cover(&mut self, cx: &mut Context) {
-        let (now, raft) = (cx.now, &*cx.raft);
-        // With an odd number of voters the cover has no effect, and an election would interrupt a learner's snapshot.
-        let is_even = raft.config().voters.len() % 2 == 0;
-        let may_be_covered = self.session.covered_in == raft.term() || raft.cover().is_some();
-        if raft.role() != RoleKind::Leader || !may_be_covered || !is_even {
-            self.renew_at = None;
-            return;
-        }
-        let is_whole = has_quorum(raft.config(), |id| self.reach.keeps_up(now, id, self.election));
-        if now >= self.renewed_at + 2 * HOLD.1 * self.election {
-            self.hold.reset();
-        }
-        self.renew_at = is_whole.then(|| self.renew_at.unwrap_or(now + self.hold.peek()));
-        // A term has only one cover, so another half needs another term.
-        let has_other_half = raft
-            .cover()
-            .is_some_and(|cover| cover.iter().any(|id| !self.keeps_up(now, *id)) && self.has_half(cx));
-        if has_other_half || self.renew_at.is_some_and(|at| at <= now) {
-            reached!("node.witness.another_half", has_other_half);
-            cx.raft.renew_term();
-            if cx.raft.role() != RoleKind::Leader {
-                self.hold.advance();
-                (self.renew_at, self.renewed_at) = (None, now);
+            Need::Cover(members) => {
+                let has_disk = self.covering.probe.is_some_and(|id| cx.writes.is_durable(id));
+                if has_disk && let Some(next) = cx.raft.record_with_cover(record, &members) {
+                    self.covering.sent_in = cx.raft.term();
+                    self.write(cx, next, Kind::Replace, true);
+                }
+            }
+            // Even an unchanged record is written, so that a cover that is still on its way conflicts.
+            Need::Resign(Resignation { opens_cover }) => {
+                let opened = cx.raft.record_with_open_cover(record).filter(|_| opens_cover);
+                self.write(cx, opened.unwrap_or_else(|| record.clone()), Kind::Resign, true);
             }
         }
     }
 
-    /// Checks the record, or takes the next step in replacing it.
+    /// Checks the record, or takes the next step in creating one.
     fn maintain(&mut self, cx: &Context) {
-        let (now, session) = (cx.now, &self.session);
-        if session.id.is_some() && !session.is_lost {
-            return match session
-                .latest
-                .as_ref()
-                .filter(|_| session.version.is_some() && !session.has_written)
-            {
-                Some(latest) => self.write(now, latest.record.clone(), false),
-                None => self.send(now, Operation::Read, false),
-            };
-        }
-        let has_majority = || has_quorum(cx.raft.config(), |id| self.keeps_up(now, id));
-        if cx.raft.role() != RoleKind::Leader || !cx.raft.config_is_settled() || !has_majority() {
-            // The record may only have seemed lost, and then the leader would never replace it.
-            if session.is_lost {
-                self.send(now, Operation::Read, false);
+        let (now, raft) = (cx.now, &*cx.raft);
+        if self.session.id.is_none() {
+            if now >= self.session.check_at && self.may_replace(cx) {
+                match self.replacement.take() {
+                    Some(id) => self.set_record(now, Some(id)),
+                    None => self.create(cx),
+                }
             }
             return;
         }
-        if session.is_lost {
-            reached!("node.witness.replaces_record");
-            self.set_record(now, None);
-        } else if let Some(history) = cx.history {
-            self.send(now, Operation::Create(history), false);
+        let session = &mut self.session;
+        let is_unreported = raft.role() == RoleKind::Leader
+            && session.reported_in < raft.term()
+            && committed(raft).is_some_and(|it| it.term == raft.term());
+        if is_unreported {
+            session.reported_in = raft.term();
+        }
+        if is_unreported || self.checked < self.wanted {
+            (session.check_at, session.write_at) = (now, now);
+        }
+        if now < session.check_at {
+            return;
+        }
+        match session
+            .latest
+            .as_ref()
+            .filter(|_| session.version.is_some() && now >= session.write_at)
+        {
+            Some(latest) => {
+                let record = latest.record.clone();
+                self.write(cx, record, Kind::Replace, false)
+            }
+            None => self.send(now, Operation::Read, Kind::Read, false),
+        }
+    }
+
+    fn may_replace(&self, cx: &Context) -> bool {
+        self.reach.leads_majority(cx.now, cx.raft) && cx.raft.config_is_settled()
+    }
+
+    fn create(&mut self, cx: &Context) {
+        if let Some(history) = cx.history {
+            self.send(cx.now, Operation::Create(history), Kind::Create, false);
         }
     }
 
     /// The location stays in the configuration, so the next leader continues an unfinished replacement.
     fn set_record(&mut self, now: Nanos, id: Option<u64>) {
+        reached!("node.witness.replaces_record", id.is_none());
         let location = &self.status.location;
         self.change = Some(Change::witness(Some(Witness { location, id })));
         self.session.check_at = now + self.election;
     }
 
-    fn write(&mut self, now: Nanos, record: Record, is_urgent: bool) {
+    fn write(&mut self, cx: &Context, record: Record, kind: Kind, is_urgent: bool) {
         // Unless the reply has a new version, the next request is a read.
         if let Some((latest, version)) = self.session.latest.as_ref().zip(self.session.version.take()) {
-            let next = latest.followed_by(record, self.nonce.wrapping_add(self.last_number));
-            self.send(now, Operation::Replace(next, version), is_urgent);
+            let mut next = latest.followed_by(record, self.nonce.wrapping_add(self.last_number));
+            // A majority that was restored from copies has gone on from an earlier entry, and must be electable again.
+            if self.reach.leads_majority(cx.now, cx.raft) && self.session.reported_in == cx.raft.term() {
+                next.committed = None;
+            }
+            next.committed = next.committed.max(committed(cx.raft));
+            self.send(cx.now, Operation::Replace(next, version), kind, is_urgent);
         }
     }
 
-    fn send(&mut self, now: Nanos, operation: Operation, is_urgent: bool) {
+    fn send(&mut self, now: Nanos, operation: Operation, kind: Kind, is_urgent: bool) {
         // The time keeps the numbers apart from those of a witness that was removed.
         self.last_number = now.max(self.last_number + 1);
         let (number, location) = (self.last_number, self.status.location.clone());
-        let is_write = operation != Operation::Read;
         self.session.pending = Some(Pending {
             number,
             is_urgent,
-            is_write,
+            kind,
         });
         self.request = Some(Request {
             number,
@@ -342,79 +363,102 @@ impl Client {
         };
         let (stored, version) = match reply {
             Ok(found) => found,
-            Err(problem) => return self.fail(cx.now, problem),
+            Err(problem) => return self.fail(cx, pending, problem),
         };
-        if let Err(problem) = self.verify(&stored) {
-            self.session.was_rolled_back |= problem == Problem::RolledBack;
-            self.fail(cx.now, problem);
-            // The other members, and this one after a restart, may not be able to tell.
-            if self.session.id == Some(stored.record.id) {
-                reached!("node.witness.retires_record");
-                let retired = stored.followed_by(Record::default(), self.nonce);
-                self.send(cx.now, Operation::Replace(retired, version), false);
-            }
-            return;
+        if pending.kind == Kind::Create {
+            let created = Some(stored.record.id);
+            self.replacement = self.session.id.and(created);
+            return self.set_record(cx.now, created.filter(|_| self.session.id.is_none()));
         }
-        self.session.is_lost = false;
-        if self.session.id.is_none() {
-            return self.set_record(cx.now, Some(stored.record.id));
+        let Err(problem) = self.session.verify(&stored, cx.history) else {
+            return self.accept(cx, pending, stored, version);
+        };
+        // A recovery has retired the record, so this half's successor may be serving.
+        if problem == Problem::Foreign && self.reach.leads_half(cx.now, cx.raft) {
+            cx.raft.resign(StepDown::QuorumLost);
         }
-        if pending.is_write {
+        self.session.was_rolled_back |= problem == Problem::RolledBack;
+        self.fail(cx, pending, problem);
+        // The other members, and this one after a restart, may not be able to tell.
+        if self.session.id == Some(stored.record.id) {
+            reached!("node.witness.retires_record");
+            let retired = stored.followed_by(Record::default(), self.nonce);
+            self.send(cx.now, Operation::Replace(retired, version), Kind::Replace, false);
+        }
+    }
+
+    fn accept(&mut self, cx: &mut Context, pending: Pending, stored: Stored, version: String) {
+        let session = &mut self.session;
+        session.is_lost = false;
+        if pending.kind != Kind::Read {
             self.retries.reset();
-            self.session.has_written = true;
+            (session.can_write, session.write_at) = (Some(true), cx.now + CHECK_INTERVAL);
+            self.checked = pending.number;
         }
-        if self.session.has_written {
-            (self.status.is_ready, self.status.problem) = (true, None);
-            self.session.check_at = cx.now + CHECK_INTERVAL;
+        if session.can_write != Some(false) {
+            self.status.problem = None;
         }
+        self.covering
+            .resignation
+            .take_if(|_| pending.kind == Kind::Resign);
         if matches!(self.need(cx), Some(Need::Vote)) {
-            let is_outdated = cx.raft.is_outdated_by(&stored.record);
-            reached!("node.witness.outdated", is_outdated);
-            self.status.outdated_by = is_outdated.then(|| stored.record.cover.members.clone());
-            cx.raft.step_witness(&stored.record);
+            self.status.outdated_by = outdated_by(cx.raft, &stored);
+            reached!("node.witness.outdated", self.status.outdated_by.is_some());
+            if self.status.outdated_by.is_some() {
+                self.checked = pending.number;
+            }
+            if self.status.outdated_by.is_none() || stored.record.term > cx.raft.term() {
+                cx.raft.step_witness(&stored.record);
+            }
             if cx.raft.role() == RoleKind::PreCandidate {
                 self.session.retry_at = cx.now + self.election;
             }
         } else if cx.raft.role() == RoleKind::Leader {
             cx.raft.step_witness(&stored.record);
         }
-        (self.session.latest, self.session.version) = (Some(stored), Some(version));
-    }
-
-    fn verify(&self, stored: &Stored) -> Result<(), Problem> {
-        // A retired record has the identity 0.
-        if stored.record.id == 0 || self.session.was_rolled_back {
-            return Err(Problem::RolledBack);
-        }
-        if self.session.id.is_some_and(|id| id != stored.record.id) {
-            return Err(Problem::Foreign);
-        }
-        match &self.session.latest {
-            Some(latest) if stored.sequence <= latest.sequence && stored != latest => {
-                Err(Problem::RolledBack)
-            }
-            _ => Ok(()),
-        }
-    }
-
-    fn fail(&mut self, now: Nanos, problem: Problem) {
         let session = &mut self.session;
+        session.check_at = session.write_at;
+        if self.covering.may_be_in_force(cx.raft) {
+            session.check_at = session.check_at.min(cx.now + RECHECK * self.election);
+        }
+        (session.latest, session.version) = (Some(stored), Some(version));
+    }
+
+    fn fail(&mut self, cx: &Context, pending: Pending, problem: Problem) {
+        let (now, session) = (cx.now, &mut self.session);
         session.version = None;
         session.retry_at = now + self.retries.advance();
-        session.check_at = now + RECHECK * self.election;
-        match problem {
-            // Another member has written the record. It is only a problem if that continues.
-            Problem::Conflict if self.retries.peek() < self.election => {
-                session.check_at = session.retry_at;
-                return;
+        (session.check_at, session.write_at) = (now + RECHECK * self.election, now);
+        // Another member has written the record. It is only a problem if that continues.
+        if problem == Problem::Conflict && self.retries.peek() < self.election {
+            session.check_at = session.retry_at;
+            // When all members check at once, one write shows that the store takes writes.
+            if session.can_write == Some(true) {
+                self.checked = pending.number;
             }
-            Problem::Missing | Problem::Foreign | Problem::RolledBack
-                if session.id.is_some() && !session.is_lost =>
-            {
-                (session.is_lost, session.check_at) = (true, now);
-            }
-            _ => {}
+            return;
         }
-        (self.status.is_ready, self.status.problem) = (false, Some(problem));
+        self.checked = pending.number;
+        if matches!(pending.kind, Kind::Replace | Kind::Resign) {
+            session.can_write = Some(false);
+        }
+        let is_loss = matches!(problem, Problem::Missing | Problem::Foreign | Problem::RolledBack);
+        self.status.problem = Some(problem);
+        if is_loss && pending.kind != Kind::Create {
+            session.is_lost = true;
+            match (self.may_replace(cx), self.session.was_rolled_back) {
+                (true, true) => self.set_record(now, None),
+                // The record may only seem lost, so it keeps its vote until the store has taken another.
+                (true, false) => self.create(cx),
+                (false, _) => {}
+            }
+        }
     }
+}
+
+/// The entry that this node reports as committed, once no release that could still run would misread that.
+fn committed(raft: &Raft) -> Option<LogId> {
+    let (log, commit) = (raft.log(), raft.commit());
+    log.id_at(commit)
+        .filter(|_| log.config_at(commit).level >= COMMITTED_LEVEL)
 }

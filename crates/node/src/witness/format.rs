@@ -2,10 +2,8 @@
 
 use std::fmt;
 
-use quorate_base::{Index, NodeId, Term};
+use quorate_base::{Index, LogId, NodeId, Term};
 use quorate_raft::witness::{Cover, Record};
-
-const HEADER: &str = "quorate witness 1";
 
 /// One version of the record. `to_string` gives its stored form.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,6 +17,8 @@ pub struct Stored {
     pub nonce: u64,
     /// What the core needs.
     pub record: Record,
+    /// The latest entry that a member has reported as committed. A record that has one is in format 2.
+    pub committed: Option<LogId>,
 }
 
 impl Stored {
@@ -28,6 +28,7 @@ impl Stored {
             history,
             sequence: 0,
             nonce: id,
+            committed: None,
             record: Record {
                 id,
                 ..Record::default()
@@ -39,13 +40,14 @@ impl Stored {
     pub fn followed_by(&self, record: Record, nonce: u64) -> Stored {
         Stored {
             history: self.history,
+            committed: self.committed,
             sequence: self.sequence.saturating_add(1),
             nonce,
             record,
         }
     }
 
-    /// `None` unless the bytes are exactly a record of this format.
+    /// `None` unless the bytes are exactly a record of a known format.
     pub fn decode(bytes: &[u8]) -> Option<Stored> {
         let text = str::from_utf8(bytes).ok()?;
         let mut lines = text.lines().skip(1);
@@ -65,11 +67,19 @@ impl Stored {
                 members: field("cover", 16)?.into_iter().map(NodeId).collect(),
             },
         };
+        let committed = match field("committed", 10).as_deref() {
+            Some(&[term, index]) => Some(LogId {
+                term: Term(term),
+                index: Index(index),
+            }),
+            _ => None,
+        };
         let stored = Stored {
             history,
             sequence,
             nonce,
             record,
+            committed,
         };
         // This checks the header, the checksum and everything that the parser has skipped.
         (stored.to_string() == text).then_some(stored)
@@ -83,6 +93,7 @@ impl fmt::Display for Stored {
             sequence,
             nonce,
             record,
+            committed,
         } = self;
         let Record {
             id,
@@ -93,9 +104,13 @@ impl fmt::Display for Stored {
         let word = |id: &NodeId| format!(" {:x}", id.0);
         let vote: String = vote.iter().map(word).collect();
         let members: String = cover.members.iter().map(word).collect();
+        let (format, committed) = match committed {
+            Some(LogId { term, index }) => (2, format!("committed {term} {index}\n")),
+            None => (1, String::new()),
+        };
         let text = format!(
-            "{HEADER}\nhistory {history:x}\nid {id:x}\nsequence {sequence}\nnonce {nonce:x}\nterm {term}\nvote{vote}\n\
-             cover-term {}\ncover-commit {}\ncover{members}\n",
+            "quorate witness {format}\nhistory {history:x}\nid {id:x}\nsequence {sequence}\nnonce {nonce:x}\n\
+             term {term}\nvote{vote}\ncover-term {}\ncover-commit {}\ncover{members}\n{committed}",
             cover.term, cover.commit
         );
         writeln!(f, "{text}crc32c {:08x}", crc32c::crc32c(text.as_bytes()))
@@ -120,13 +135,27 @@ mod tests {
         Stored::new(0xc1, 0xb0b).followed_by(record, 0xff)
     }
 
+    fn with_commit() -> Stored {
+        let committed = Some(LogId {
+            term: Term(12),
+            index: Index(377),
+        });
+        Stored {
+            committed,
+            ..covered()
+        }
+    }
+
     #[test]
     fn the_format_is_as_documented() {
         let lines = "quorate witness 1\nhistory c1\nid b0b\nsequence 1\nnonce ff\nterm 12\nvote a1\n\
                      cover-term 11\ncover-commit 340\ncover a1 a2\n";
-        let text = format!("{lines}crc32c {:08x}\n", crc32c::crc32c(lines.as_bytes()));
-        assert_eq!(covered().to_string(), text);
-        for stored in [covered(), Stored::new(1, 2)] {
+        let second = lines.replace("witness 1", "witness 2") + "committed 12 377\n";
+        for (stored, lines) in [(covered(), lines), (with_commit(), &*second)] {
+            let text = format!("{lines}crc32c {:08x}\n", crc32c::crc32c(lines.as_bytes()));
+            assert_eq!(stored.to_string(), text);
+        }
+        for stored in [covered(), with_commit(), Stored::new(1, 2)] {
             assert_eq!(Stored::decode(stored.to_string().as_bytes()), Some(stored));
         }
     }
@@ -134,7 +163,7 @@ mod tests {
     /// A cover that has lost a member or a digit would give the vote to an outdated candidate.
     #[test]
     fn a_damaged_record_is_not_read() {
-        let bytes = covered().to_string().into_bytes();
+        let bytes = with_commit().to_string().into_bytes();
         for at in 0..bytes.len() {
             assert_eq!(Stored::decode(&bytes[..at]), None, "cut at {at}");
             for bit in 0..8 {

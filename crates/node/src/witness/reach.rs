@@ -3,15 +3,20 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{Index, NodeId, Term};
+use quorate_raft::quorum::{has_quorum, has_quorum_with_witness};
 use quorate_raft::{Raft, RoleKind};
 
 use crate::config::NodeConfig;
 use crate::event::Nanos;
 
+/// A follower that answers is waited for until it lags by this many election timeouts.
+const MAX_LAG: Nanos = 2;
+
 /// See the module.
 #[derive(Debug)]
 pub(super) struct Reach {
     me: NodeId,
+    max_lag: Nanos,
     /// A member that has not answered for this long is not waited for.
     silence: Nanos,
     /// When each member last answered, and the time that stands for those that never have.
@@ -37,6 +42,7 @@ impl Reach {
     pub fn new(config: &NodeConfig, now: Nanos) -> Reach {
         Reach {
             me: config.id,
+            max_lag: MAX_LAG * config.election,
             silence: (config.election / 2).max(2 * config.heartbeat),
             heard_at: BTreeMap::new(),
             since: now,
@@ -92,8 +98,26 @@ impl Reach {
     }
 
     /// Whether this is the leader itself, or a follower that answers and lags by less than `lag`.
-    pub fn keeps_up(&self, now: Nanos, id: NodeId, lag: Nanos) -> bool {
+    pub fn is_within(&self, now: Nanos, id: NodeId, lag: Nanos) -> bool {
         let is_recent = |it: &Lag| now < it.has_as_of + lag;
         id == self.me || (self.answers(now, id) && self.lags.1.get(&id).is_some_and(is_recent))
+    }
+
+    /// Whether this leader still waits for that member.
+    pub fn keeps_up(&self, now: Nanos, id: NodeId) -> bool {
+        self.is_within(now, id, self.max_lag)
+    }
+
+    /// Whether this node leads, and a majority keeps up with it.
+    pub fn leads_majority(&self, now: Nanos, raft: &Raft) -> bool {
+        raft.role() == RoleKind::Leader && has_quorum(raft.config(), |id| self.keeps_up(now, id))
+    }
+
+    /// Whether this node leads, and the members that keep up with it are a quorum only with the witness.
+    pub fn leads_half(&self, now: Nanos, raft: &Raft) -> bool {
+        let (config, keeps_up) = (raft.config(), |id| self.keeps_up(now, id));
+        raft.role() == RoleKind::Leader
+            && !has_quorum(config, keeps_up)
+            && has_quorum_with_witness(config, keeps_up)
     }
 }

@@ -19,6 +19,7 @@ pub struct Sites {
     pub stored: Option<Stored>,
     /// Every request fails with this.
     pub fault: Option<Problem>,
+    pub is_read_only: bool,
     /// The milliseconds after which a request takes effect and is answered.
     pub latency: u64,
     in_flight: Vec<(Nanos, u64, Request)>,
@@ -33,6 +34,7 @@ impl Sites {
             cluster: Cluster::new(size, settings),
             stored: None,
             fault: None,
+            is_read_only: false,
             latency: 1,
             in_flight: Vec::new(),
             states: BTreeMap::new(),
@@ -44,7 +46,7 @@ impl Sites {
         sites
     }
 
-    /// All members are ready. Member 1 leads, knows the latest version, and has just sent a heartbeat.
+    /// All members are ready. Member 1 leads, and has just sent a heartbeat.
     pub fn new(size: u64) -> Sites {
         let mut sites = Sites::bootstrap(size, |_| {});
         sites.pass(1000);
@@ -141,6 +143,7 @@ impl Sites {
         let version = self.stored.as_ref().map(Stored::to_string);
         match operation {
             Operation::Read => {}
+            _ if self.is_read_only => return Err(super::outage().unwrap()),
             Operation::Create(history) => self.stored = Some(Stored::new(history, self.cluster.now)),
             Operation::Replace(next, expected) if version.as_ref() == Some(&expected) => {
                 self.stored = Some(next)

@@ -9,21 +9,21 @@ use super::sites::{MS, Sites};
 use crate::common::peer;
 
 /// Member 1 has taken over from the isolated member 2.
-fn covered() -> Sites {
+pub fn covered() -> Sites {
     let mut sites = Sites::new(2);
     sites.cluster.isolate(2);
-    sites.expect(1, 600, "500 cover, 501 copies {1}");
+    sites.expect(1, 600, "500 read, 501 cover, 502 copies {1}");
     sites
 }
 
 #[test]
 fn only_a_leader_with_exactly_half_of_the_voters_writes_a_cover() {
     for (size, reached, expected) in [
-        (2, 1, "500 cover, 501 copies {1}"),
+        (2, 1, "500 read, 501 cover, 502 copies {1}"),
         (3, 2, ""),
         (3, 1, "2000 steps down"),
         (4, 3, ""),
-        (4, 2, "500 cover, 501 copies {1, 2}"),
+        (4, 2, "500 read, 501 cover, 502 copies {1, 2}"),
         (4, 1, "2000 steps down"),
     ] {
         let mut sites = Sites::new(size);
@@ -39,8 +39,8 @@ fn only_a_leader_with_exactly_half_of_the_voters_writes_a_cover() {
 #[test]
 fn a_leader_does_not_wait_for_a_follower_that_has_exited_unless_it_reconnects() {
     for (reconnects, expected) in [
-        (false, "0 cover, 1 copies {1}"),
-        (true, "500 cover, 501 copies {1}"),
+        (false, "0 read, 1 cover, 2 copies {1}"),
+        (true, "500 read, 501 cover, 502 copies {1}"),
     ] {
         let mut sites = Sites::new(2);
         sites.kill(2);
@@ -61,7 +61,7 @@ fn a_follower_that_only_campaigns_counts_as_silent() {
     sites
         .cluster
         .step(1, peer(2, PeerMessage::Raft(Message { term, body })));
-    sites.expect(1, 1000, "100 cover, 101 copies {1}");
+    sites.expect(1, 1000, "100 read, 101 cover, 102 copies {1}");
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn a_leader_waits_for_a_slow_follower_until_it_lags_by_two_timeouts() {
     sites.cluster.advance();
     sites.cluster.unstall(2);
     sites.cluster.host(2).disk_stalled = true;
-    sites.expect(1, 3000, "500 cover, 501 copies {1}");
+    sites.expect(1, 3000, "500 read, 501 cover, 502 copies {1}");
 }
 
 #[test]
@@ -96,13 +96,13 @@ fn a_followers_lag_counts_from_the_start_of_the_term() {
     sites.transfer(1, 2);
     sites.expect(1, 3000, "0 steps down");
     sites.transfer(2, 1);
-    sites.expect(1, 3000, "0 leads term 3");
+    sites.expect(1, 3000, "0 leads term 3, 0 read, 1 touch");
 }
 
 #[test]
 fn a_slow_store_costs_neither_a_leader_nor_a_candidate_its_term() {
-    let candidate = "0 read, 2500 vote, 5000 leads term 2, 5000 cover, 7500 copies {2}";
-    for (survivor, expected) in [(1, "0 cover, 2500 copies {1}"), (2, candidate)] {
+    let candidate = "0 read, 2500 vote, 5000 leads term 2, 5000 cover, 7500 copies {2}, 7500 touch";
+    for (survivor, expected) in [(1, "0 read, 2500 cover, 5000 copies {1}"), (2, candidate)] {
         let mut sites = Sites::new(2);
         sites.latency = 2500;
         sites.kill(3 - survivor);
@@ -137,7 +137,7 @@ fn a_leader_that_cannot_write_its_cover_backs_off_and_steps_down() {
     let mut sites = Sites::new(2);
     sites.fault = outage();
     sites.kill(2);
-    sites.expect(1, 100, "0 cover, 1 unreachable, 11 read, 32 read, 73 read");
+    sites.expect(1, 100, "0 read, 1 unreachable, 11 read, 32 read, 73 read");
     sites.expect(1, 2000, "54 read, 215 read, 536 read, 1177 read, 1900 steps down");
 }
 
@@ -166,7 +166,7 @@ fn a_candidate_waits_for_one_timeout_unless_all_missing_voters_have_exited() {
     sites.expect(
         2,
         1000,
-        "0 read, 1 vote, 2 leads term 2, 2 cover, 3 copies {2, 3}",
+        "0 read, 1 vote, 2 leads term 2, 2 cover, 3 copies {2, 3}, 3 touch",
     );
 
     let mut sites = Sites::new(4);
@@ -180,44 +180,55 @@ fn a_candidate_waits_for_one_timeout_unless_all_missing_voters_have_exited() {
 fn an_outdated_member_asks_once_per_timeout_and_says_so_until_it_has_a_leader() {
     let mut sites = covered();
     sites.cluster.step(2, Event::Gone(NodeId(1)));
-    sites.expect(2, 2500, "0 read, 1 outdated by {1}, 1001 read, 2002 read");
+    sites.expect(
+        2,
+        2500,
+        "0 read, 1 unchecked, 1 outdated by {1}, 1001 read, 2002 read",
+    );
     sites.cluster.heal();
     sites.expect(2, 500, "100 current");
 }
 
 #[test]
-fn a_higher_term_in_the_record_matters_only_to_a_member_that_needs_the_witness() {
+fn a_higher_term_in_the_record_matters_only_to_a_leader_or_a_candidate() {
     let mut sites = Sites::new(2);
     sites.stored.as_mut().unwrap().record.term = Term(9);
     sites.restart(2);
     sites.pass(100);
     sites.transfer(1, 2);
-    sites.expect(2, 100, "0 leads term 2");
-    sites.kill(1);
-    sites.expect(2, 100, "0 read, 1 steps down");
+    sites.expect(2, 100, "0 leads term 2, 0 read, 1 steps down, 1 touch");
 }
 
 #[test]
 fn a_cover_ends_later_each_time_until_the_term_has_lasted_for_128_timeouts() {
     let mut sites = covered();
-    for (term, away, hold) in [(2, 0, 1000), (3, 0, 2000), (4, 0, 4000), (5, 127_300, 1000)] {
+    for (term, away, hold) in [
+        (2, 0, 1000),
+        (3, 0, 2000),
+        (4, 0, 4000),
+        (5, 0, 4000),
+        (6, 127_300, 1000),
+    ] {
         sites.pass(away);
         sites.cluster.heal();
         let end = 100 + hold;
-        sites.expect(1, end, &format!("{end} leads term {term}, {end} all copies"));
+        sites.pass(end - 1);
+        sites.expect(1, 1, &format!("1 leads term {term}, 1 all copies, 1 read"));
+        sites.expect(1, 100, "1 touch");
         sites.cluster.isolate(2);
-        sites.expect(1, 600, "500 cover, 501 copies {1}");
+        sites.expect(1, 600, "500 read, 501 cover, 502 copies {1}");
     }
 }
 
 #[test]
 fn a_cover_that_may_have_been_written_is_ended_too() {
     let mut sites = Sites::new(2);
-    sites.fault = outage();
     sites.kill(2);
-    sites.expect(1, 5, "0 cover, 1 unreachable");
+    sites.expect(1, 1, "0 read, 1 cover");
+    sites.fault = outage();
+    sites.expect(1, 4, "1 unreachable");
     sites.restart(2);
-    sites.expect(1, 4000, "1000 leads term 2");
+    sites.expect(1, 4000, "1000 leads term 2, 1000 read");
 }
 
 #[test]
@@ -227,7 +238,11 @@ fn a_cover_ends_as_soon_as_a_failed_transfer_allows() {
     sites.pass(500);
     sites.lose(|body| *body == Body::TimeoutNow);
     sites.transfer(1, 2);
-    sites.expect(1, 2000, "1000 leads term 2, 1000 all copies");
+    sites.expect(
+        1,
+        2000,
+        "1000 leads term 2, 1000 all copies, 1000 read, 1001 touch",
+    );
 }
 
 #[test]
@@ -235,15 +250,11 @@ fn another_half_needs_another_term() {
     let mut sites = Sites::new(4);
     sites.kill(3);
     sites.kill(4);
-    sites.expect(1, 100, "0 cover, 1 copies {1, 2}");
+    sites.expect(1, 100, "0 read, 1 cover, 2 copies {1, 2}");
     sites.kill(2);
     sites.expect(1, 100, "");
     sites.restart(3);
-    sites.expect(
-        1,
-        1,
-        "0 steps down, 0 all copies, 0 vote, 1 leads term 2, 1 cover",
-    );
+    sites.expect(1, 1, "0 steps down, 0 all copies, 0 read, 1 vote");
     sites.pass(100);
     assert_eq!(sites.status(1).copies, Some([1, 3].map(NodeId).into()));
 }

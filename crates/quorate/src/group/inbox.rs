@@ -61,6 +61,8 @@ pub(crate) enum Request<S: StateMachine> {
     RaftState(oneshot::Sender<Result<RaftState, ReadError>>),
     Checkpoint(CheckpointReply),
     Compare(CompareReply),
+    /// It is answered once the witness's status reflects a new check.
+    CheckWitness(oneshot::Sender<()>),
     Transfer(Option<NodeId>),
     LeaveFullDisk(NodeId),
     AvoidLeading(bool),
@@ -84,6 +86,7 @@ impl<S: StateMachine> Request<S> {
             | Request::Checkpoint(_)
             | Request::Transfer(_)
             | Request::LeaveFullDisk(_)
+            | Request::CheckWitness(_)
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
             | Request::CacheOverflow(_)
@@ -114,6 +117,7 @@ impl<S: StateMachine> Request<S> {
             Request::Checkpoint(reply) => drop(reply.send(Err(CheckpointError::Stopped))),
             Request::Transfer(_)
             | Request::LeaveFullDisk(_)
+            | Request::CheckWitness(_)
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
             | Request::CacheOverflow(_)
@@ -134,6 +138,8 @@ pub(crate) enum Done<S: StateMachine> {
     Permit(StreamId, OwnedSemaphorePermit),
     /// The witness's store has replied to the request with this number.
     Witness(u64, Box<quorate_node::witness::Reply>),
+    /// Whether this process answers at its registered address.
+    AddressChecked(bool),
     /// The state machine is damaged.
     Damage(Damage),
     /// The digest of a view is computed.

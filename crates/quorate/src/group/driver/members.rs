@@ -89,6 +89,15 @@ impl Members {
         by_id.or_else(by_name).map_or(&[], |member| &member.addresses)
     }
 
+    /// The addresses of this node, whose ID is `id`, in its own configuration.
+    pub(super) fn own_addresses(&self, id: NodeId) -> &[String] {
+        match (self.configured_addresses(id), self.configured.get(&id)) {
+            // The log still has the name from before a rename.
+            ([], Some(own)) => &own.addresses,
+            (found, _) => found,
+        }
+    }
+
     /// The nodes to connect to, and their addresses.
     fn peer_addresses(&self, raft: &Raft) -> BTreeMap<NodeId, Vec<String>> {
         let config = raft.config();

@@ -398,6 +398,7 @@ impl<S: StateMachine> Driver<S> {
                 self.machine.job_done();
             }
             Done::Witness(number, reply) => self.node.step_witness(now, number, *reply),
+            Done::AddressChecked(is_there) => self.address_checked(is_there),
             Done::Damage(damage) => self.take_damage(damage)?,
             Done::Digest(stream, digest) => {
                 let digest = self.machine.snapshots.digested(stream, digest);

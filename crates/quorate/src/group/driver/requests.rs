@@ -71,6 +71,7 @@ impl<S: StateMachine> Driver<S> {
                     self.observer.avoids_leading = avoid;
                     self.step_transfer(now, Event::AvoidLeading(avoid), TransferReason::Corrupt);
                 }
+                Request::CheckWitness(reply) => self.check_witness(reply),
                 Request::CacheOverflow(bytes) => self.node.set_cache_overflow(bytes),
                 Request::AllowLag(peer, lasts) => {
                     if let Attachment::Root(root) = &mut self.attachment {

@@ -15,6 +15,8 @@ pub(crate) enum Stop {
     No,
     /// Waits until another member leads and the pending proposals have ended, at most until then.
     HandOver { until: Nanos },
+    /// Waits until the witness would vote for any half that has all committed entries, at most until then.
+    Witness { until: Nanos },
     /// Waits until the state machine is durable up to `upto`, at most until then. Otherwise the next start
     /// has to apply more of the log again.
     Flush { upto: Index, until: Nanos },
@@ -26,7 +28,7 @@ impl Stop {
     /// When to check again, even if nothing else happens.
     pub(crate) fn deadline(self) -> Option<Nanos> {
         match self {
-            Stop::HandOver { until } | Stop::Flush { until, .. } => Some(until),
+            Stop::HandOver { until } | Stop::Witness { until } | Stop::Flush { until, .. } => Some(until),
             Stop::No | Stop::Done => None,
         }
     }
@@ -60,12 +62,21 @@ impl<S: StateMachine> Driver<S> {
                 // Thousands of checkpoints would take longer than applying the shared log again.
                 self.stop = Stop::Done;
             } else if is_over {
-                self.stop = Stop::Flush {
-                    upto: self.machine.applied(),
-                    until: now.saturating_add(self.flush_timeout),
+                self.stop = Stop::Witness {
+                    until: now + 2 * self.election,
                 };
-                self.machine.make_urgent();
+                // Leaving may have effects, and this turn has already carried out its own.
+                self.again |= self.node.witness_status().is_some();
             }
+        }
+        if let Stop::Witness { until } = self.stop
+            && ((self.node.leave_witness() && !self.awaits_new_term()) || now >= until)
+        {
+            self.stop = Stop::Flush {
+                upto: self.machine.applied(),
+                until: now.saturating_add(self.flush_timeout),
+            };
+            self.machine.make_urgent();
         }
         if let Stop::Flush { upto, until } = self.stop {
             let flushed = self.machine.is_flushed(upto);
@@ -77,6 +88,13 @@ impl<S: StateMachine> Driver<S> {
                 self.stop = Stop::Done;
             }
         }
+    }
+
+    /// Whether a leader is just being elected. The witness would refuse this member without that leader's first entry.
+    fn awaits_new_term(&self) -> bool {
+        let raft = self.node.raft();
+        let has_entry = raft.log().term_at(raft.durable()) == Some(raft.term());
+        self.node.witness_status().is_some() && !has_entry && self.successor_is_connected()
     }
 
     /// The disk thread finishes this write after the driver has ended. No other effect matters any more.

@@ -1,19 +1,33 @@
 //! Carries out the node's requests to the witness's store, and publishes the witness's status, events and metrics.
 
+use std::time::Duration;
+
 use quorate_base::StateMachine;
 use quorate_env::JoinSet;
-use quorate_node::witness::{Request, WitnessStatus};
+use quorate_node::witness::{Problem, Request, WitnessStatus};
+use tokio::sync::oneshot;
 
-use super::Driver;
+use super::{Attachment, Driver};
 use crate::group::events::{EventKind, WitnessEvent};
 use crate::group::inbox::Done;
+use crate::group::membership::Member;
 use crate::witness::Place;
+
+/// The pause before a member asks again what runs at its registered address.
+const ADDRESS_RETRY: Duration = Duration::from_secs(2);
 
 /// The driver's part of a witness.
 #[derive(Default)]
 pub(super) struct Witnessing {
     /// The latest request. Dropping it cancels that.
     request: Option<JoinSet<()>>,
+    /// The callers that wait for a check, with their tickets.
+    checks: Vec<(u64, oneshot::Sender<()>)>,
+    /// Whether this process has run at its registered address. An update before a planned move does not undo that.
+    is_registered: Option<bool>,
+    address_probe: Option<JoinSet<()>>,
+    /// The node's status when it was last published.
+    taken: Option<WitnessStatus>,
     published: Option<WitnessStatus>,
     /// A problem has been reported, and no request has succeeded since.
     was_unusable: bool,
@@ -24,6 +38,7 @@ pub(super) struct Witnessing {
 impl<S: StateMachine> Driver<S> {
     /// Called after the node's effects were carried out.
     pub(super) fn continue_witness(&mut self) {
+        self.check_address();
         if let Some(Request {
             number,
             location,
@@ -38,14 +53,76 @@ impl<S: StateMachine> Driver<S> {
                 shared.inbox.done(Done::Witness(number, Box::new(reply)));
             });
         }
-        if self.node.witness_status() != self.witnessing.published.as_ref() {
+        if self.node.witness_status() != self.witnessing.taken.as_ref() {
             self.publish_witness();
+        }
+        let checks = &mut self.witnessing.checks;
+        for (_, reply) in checks.extract_if(.., |it| it.1.is_closed() || self.node.has_checked_witness(it.0))
+        {
+            let _ = reply.send(());
         }
         self.witnessing.has_started = true;
     }
 
+    pub(super) fn check_witness(&mut self, reply: oneshot::Sender<()>) {
+        self.witnessing.checks.push((self.node.check_witness(), reply));
+    }
+
+    /// Finds out whether this process runs at its registered address, which may be another name for the configured one.
+    fn check_address(&mut self) {
+        let is_open = self.node.witness_status().is_some() && self.witnessing.is_registered != Some(true);
+        let (true, Attachment::Root(root)) = (is_open, &self.attachment) else {
+            return;
+        };
+        let id = self.node.raft().id();
+        let Some(Member {
+            addresses: listed, ..
+        }) = self.members.membership.members.get(&id)
+        else {
+            return;
+        };
+        if listed.is_empty()
+            || self
+                .members
+                .own_addresses(id)
+                .iter()
+                .all(|it| listed.contains(it))
+        {
+            return self.address_checked(true);
+        }
+        self.node.set_registered(false);
+        if self.witnessing.address_probe.is_none() {
+            let (links, shared, listed) = (root.links.clone(), self.shared.clone(), listed.clone());
+            let is_retry = self.witnessing.is_registered.is_some();
+            self.witnessing
+                .address_probe
+                .insert(JoinSet::new())
+                .spawn(async move {
+                    if is_retry {
+                        tokio::time::sleep(ADDRESS_RETRY).await;
+                    }
+                    shared
+                        .inbox
+                        .done(Done::AddressChecked(links.is_this_process_at(&listed).await));
+                });
+        }
+    }
+
+    pub(super) fn address_checked(&mut self, is_there: bool) {
+        let is_registered = is_there || self.witnessing.is_registered == Some(true);
+        (self.witnessing.is_registered, self.witnessing.address_probe) = (Some(is_registered), None);
+        self.node.set_registered(is_registered);
+        self.publish_witness();
+    }
+
     fn publish_witness(&mut self) {
-        let now = self.node.witness_status().cloned();
+        self.witnessing.taken = self.node.witness_status().cloned();
+        let mut now = self.witnessing.taken.clone();
+        if let Some(status) = &mut now
+            && self.witnessing.is_registered == Some(false)
+        {
+            (status.is_ready, status.problem) = (false, Some(Problem::Unregistered));
+        }
         let before = std::mem::replace(&mut self.witnessing.published, now.clone());
         self.shared.witness.status.send_replace(now.clone());
         let is_new = before.is_none() && self.witnessing.has_started;

@@ -16,12 +16,13 @@ use quorate_node::groups::Envelope;
 use quorate_node::handshake::{Certificate, Hello, Local, NodeInfo, Refusal, Welcome};
 use quorate_node::history::History;
 use quorate_node::message::PeerMessage;
+use quorate_node::rejoin::{Question, Reply};
 use quorate_node::rollback::Rollback;
 use quorate_raft::Membership;
 use tokio::sync::watch;
 use tracing::Instrument;
 
-use super::inquire::inquire;
+use super::inquire::{ask, inquire};
 use super::known_peers::KnownPeersFile;
 use super::link::{LaneLock, Link, distinct};
 use super::listen::PROGRESS;
@@ -213,6 +214,21 @@ impl Links {
         for address in addresses {
             let answer = inquire(&*dialing.transport, address, dialing.myself.features, Vec::new()).await;
             if answer.is_ok_and(|answer| answer.cluster == dialing.myself.cluster && answer.member == me) {
+                return true;
+            }
+        }
+        false
+    }
+
+    /// Like [`is_at`](Links::is_at), but another process with this member's ID does not count.
+    pub(crate) async fn is_this_process_at(&self, addresses: &[String]) -> bool {
+        let Some(dialing) = self.lock().dialing.clone() else {
+            return false;
+        };
+        let nonce = dialing.myself.info.nonces.last().copied();
+        for address in addresses {
+            let reply = ask(&*dialing.transport, address, Question::Survey, Vec::new()).await;
+            if matches!(reply, Ok(Reply::Member(view)) if view.nonce == nonce) {
                 return true;
             }
         }

@@ -29,14 +29,7 @@ impl<S: StateMachine> Driver<S> {
         if std::mem::replace(&mut self.members.updates_address, true) {
             return;
         }
-        let configured = match (
-            self.members.configured_addresses(id),
-            self.members.configured.get(&id),
-        ) {
-            // The log still has the name from before a rename.
-            ([], Some(own)) => own.addresses.clone(),
-            (found, _) => found.to_vec(),
-        };
+        let configured = self.members.own_addresses(id).to_vec();
         let listed = listed.addresses.clone();
         links.set_own_addresses(configured.clone());
         if configured.is_empty() || listed.is_empty() {
