@@ -9,7 +9,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
@@ -107,7 +106,3 @@ def released_documentation(version: str) -> dict[str, Any]:
     print(f"documenting {version}", flush=True)
     with checkout(version) as tree:
         return document(tree)
-
-
-if __name__ == "__main__":
-    print(released_binary(sys.argv[1]))
