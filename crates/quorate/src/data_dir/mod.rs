@@ -9,6 +9,7 @@ pub(crate) mod history;
 pub(crate) mod identity;
 pub(crate) mod kind;
 pub(crate) mod lock;
+pub(crate) mod placeholders;
 pub(crate) mod refused;
 pub(crate) mod repairs;
 pub(crate) mod replace;

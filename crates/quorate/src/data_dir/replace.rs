@@ -27,7 +27,8 @@ use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 
-use super::files::{KEPT_SEGMENT, SPARE_SEGMENT, is_held_segment, is_segment};
+use super::files::{SPARE_SEGMENT, is_held_segment, is_segment};
+use super::placeholders::{self, Placeholders};
 use crate::error::StartError;
 
 /// The names of one kind of state.
@@ -61,6 +62,7 @@ const MAX_FLUSH_JOBS: usize = 8;
 #[derive(Clone, Debug)]
 pub(crate) struct StateDisk {
     disk: Arc<dyn Disk>,
+    placeholders: Arc<Placeholders>,
     /// What the next rename onto the state's file displaces. At other times, such a rename only updates the state.
     outgoing: Arc<Mutex<Option<Outgoing>>>,
     is_disputed: Arc<AtomicBool>,
@@ -89,6 +91,7 @@ impl Drop for Replacement<'_> {
 impl StateDisk {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> StateDisk {
         StateDisk {
+            placeholders: Arc::new(Placeholders::new(disk.clone())),
             disk,
             outgoing: Arc::default(),
             is_disputed: Arc::default(),
@@ -108,25 +111,9 @@ impl StateDisk {
     pub(crate) fn recover(&self) {
         let disposal = Disposal::of(HistoryFile::may_be_disputed(&*self.disk), false);
         self.note(disposal);
-        if let Err(error) = self.settle(disposal).and_then(|()| self.remove_orphans()) {
+        if let Err(error) = self.settle(disposal).and_then(|()| self.placeholders.recover()) {
             tracing::warn!(%error, "cannot rename the state that a snapshot has replaced");
         }
-    }
-
-    /// Removes the placeholders whose segments are gone, as after a rollback to an earlier release.
-    fn remove_orphans(&self) -> io::Result<()> {
-        let files = self.disk.list()?;
-        for file in &files {
-            if let Some(segment) = file.strip_suffix(KEPT_SEGMENT).or(file.strip_suffix(SPARE_SEGMENT))
-                && is_segment(segment)
-                // A salvage gives it a prefix.
-                && !files.iter().any(|it| it.ends_with(segment))
-                && !self.has_data(file)?
-            {
-                self.disk.remove(file)?;
-            }
-        }
-        Ok(())
     }
 
     /// Protects the spare from the moment of a dispute, since the flusher may be busy for a long time.
@@ -178,13 +165,8 @@ impl StateDisk {
     pub(crate) fn settle(&self, disposal: Disposal) -> io::Result<()> {
         let files = self.disk.list()?;
         for file in files.iter().filter(|file| is_held_segment(file, SPARE_SEGMENT)) {
-            let kept = file.replace(SPARE_SEGMENT, KEPT_SEGMENT);
             if self.keeps(disposal) {
-                if !has(&files, &kept) {
-                    self.rename_durably(file, &kept)?;
-                } else if self.has_data(file)? {
-                    keep_outvoted(&*self.disk, file, &kept)?;
-                }
+                self.placeholders.keep(file)?;
             } else if disposal == Disposal::Delete {
                 self.remove_spare(file)?;
             }
@@ -210,18 +192,7 @@ impl StateDisk {
 
     /// Makes the log a part of the spare. A damaged state cannot flush, so some of its writes may be only there.
     pub(crate) fn hold_log(&self) -> io::Result<()> {
-        for segment in self.disk.list()?.iter().filter(|name| is_segment(name)) {
-            let held = format!("{segment}{SPARE_SEGMENT}");
-            // The log of a former ID had the same numbers.
-            if self.has_data(&held)? && self.has_data(segment)? {
-                keep_outvoted(&*self.disk, &held, &held)?;
-            }
-            match self.disk.open(&held, true) {
-                Err(error) if !is_full(&error) => return Err(error),
-                _ => {}
-            }
-        }
-        self.disk.sync_dir()
+        self.placeholders.hold_log()
     }
 
     /// Takes over the damaged state after its repair has ended. A state that `was_missing` is blank or outdated, and so
@@ -259,20 +230,6 @@ impl StateDisk {
         Ok(())
     }
 
-    /// Renames a segment to its placeholder if it has one, and deletes it otherwise.
-    fn remove_segment(&self, name: &str) -> io::Result<()> {
-        // Between the first two attempts, the flusher may turn a spare placeholder into a kept one.
-        for suffix in [KEPT_SEGMENT, SPARE_SEGMENT, KEPT_SEGMENT] {
-            let held = format!("{name}{suffix}");
-            match self.disk.open(&held, false).and_then(|file| file.is_empty()) {
-                Ok(true) => return self.disk.rename(name, &held),
-                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                _ => {}
-            }
-        }
-        self.disk.remove(name)
-    }
-
     /// Repeats an operation that has found the disk full, after deleting an undisputed spare.
     fn with_space<T>(&self, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
         // Another thread may find the disk full too, and delete the spare first.
@@ -304,17 +261,14 @@ impl StateDisk {
 
     /// Returns false if another thread was first.
     fn remove_spare(&self, name: &str) -> io::Result<bool> {
-        match self.disk.remove(name) {
+        match self.remove(name) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
             removed => removed.and_then(|()| self.disk.sync_dir()).map(|()| true),
         }
     }
 
     fn has_data(&self, name: &str) -> io::Result<bool> {
-        match self.disk.open(name, false) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            file => Ok(!file?.is_empty()?),
-        }
+        Ok(placeholders::len(&*self.disk, name)? > Some(0))
     }
 
     fn rename_durably(&self, from: &str, to: &str) -> io::Result<()> {

@@ -13,14 +13,14 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use quorate_base::disk::keep_outvoted;
 use quorate_base::{Disk, Index, StateMachine};
 use quorate_node::stored::{LogStart, Origin};
 use quorate_raft::{Raft, SnapMeta};
 use quorate_wal::{Item, Located, Wal, inspect};
 
 use super::amend;
-use crate::data_dir::files::{KEPT_SEGMENT, is_segment};
+use crate::data_dir::files::KEPT_SEGMENT;
+use crate::data_dir::placeholders;
 
 /// A longer log is not replayed, since the result is held in memory.
 const MAX_REPLAY_BYTES: u64 = 128 << 20;
@@ -94,18 +94,5 @@ pub(super) fn hold(disk: &dyn Disk, suffix: &str) -> io::Result<()> {
     };
     // The recovery has opened the log, so it is usable.
     let _verdict = inspect(disk, visit).map_err(io::Error::other)?;
-    let mut collides = false;
-    for segment in &segments {
-        collides |= !disk.open(&format!("{segment}{suffix}"), true)?.is_empty()?;
-    }
-    // A salvage begins a new log, whose segments have the same numbers. The earlier log gets other names as a whole.
-    if collides {
-        for name in disk.list()? {
-            if name.strip_suffix(suffix).is_some_and(is_segment) && !disk.open(&name, false)?.is_empty()? {
-                keep_outvoted(disk, &name, &name)?;
-            }
-        }
-        return hold(disk, suffix);
-    }
-    disk.sync_dir()
+    placeholders::hold(disk, suffix, |name| segments.contains(name))
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use quorate_base::{Disk, DiskFile};
 
 use super::{STATES, StateDisk};
-use crate::data_dir::is_segment;
+use crate::data_dir::files::{SPARE_SEGMENT, is_held_segment, is_segment};
 
 impl Disk for StateDisk {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
@@ -29,8 +29,8 @@ impl Disk for StateDisk {
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        if is_segment(name) {
-            self.remove_segment(name)
+        if is_segment(name) || is_held_segment(name, SPARE_SEGMENT) {
+            self.placeholders.remove(name)
         } else {
             self.disk.remove(name)
         }

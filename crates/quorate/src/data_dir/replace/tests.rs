@@ -6,6 +6,7 @@ use quorate_node::displaced::Disposal::{Delete, Keep, Spare};
 use quorate_testkit::disk::{Fault, MemDisk};
 
 use super::*;
+use crate::data_dir::files::KEPT_SEGMENT;
 use crate::testing::TempDir;
 use crate::{Checkpointed, State};
 
@@ -306,4 +307,22 @@ fn a_log_is_held_beside_that_of_a_former_id() {
     assert!(medium.files().into_values().eq([[1], [2]]));
     disk.settle(Delete).unwrap();
     assert!(medium.files().is_empty());
+}
+
+#[test]
+fn an_earlier_log_with_the_same_numbers_is_renamed_as_a_whole() {
+    let file = |(end, data): (&str, &str)| (format!("wal-{:015}{end}", 0), Vec::from(data));
+    let medium = MemDisk::of(
+        &[("1", "new"), ("1.spare", "a"), ("2.spare", "b")]
+            .map(file)
+            .into(),
+    );
+    StateDisk::new(medium.shared()).hold_log().unwrap();
+    let expected = [
+        ("1", "new"),
+        ("1.spare", ""),
+        ("1.spare.outvoted-1", "a"),
+        ("2.spare.outvoted-1", "b"),
+    ];
+    assert_eq!(medium.files(), expected.map(file).into());
 }
