@@ -279,8 +279,7 @@ pub fn salvage_on<S: StateMachine>(
             .try_for_each(|name| disk.remove(name))?;
         Boots::make(&*disk, identity.incarnation())?;
         identity.replace_cluster(&*disk, cluster, first, &mut random)?;
-        Marker::remove(&*disk)?;
-        files::fill_placeholders(&*disk).map(|()| cluster)
+        Marker::finish(&*disk).map(|()| cluster)
     };
     let cluster = finish().map_err(cannot_write())?;
     Ok(Salvaged { cluster, report })

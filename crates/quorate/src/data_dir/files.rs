@@ -16,6 +16,10 @@ pub const KEPT_SEGMENT: &str = ".kept";
 pub const SPARE_SEGMENT: &str = ".spare";
 /// The prefix of the files that a salvage has set aside. The next salvage deletes them.
 pub const SET_ASIDE: &str = "unsalvaged-";
+/// The marker of a salvage that must be run again.
+pub(crate) const SALVAGING: &str = "quorate-salvaging";
+/// Its name once the new cluster is complete. While it exists, the placeholders belong to the log that was set aside.
+pub(crate) const SALVAGED: &str = "quorate-salvaged";
 /// Without these files, the server's store opens empty and undamaged.
 pub const STORE_FILES: [&str; 3] = ["store", "store.damaged", "store.suspect"];
 
@@ -67,7 +71,7 @@ fn roles(name: &str) -> &'static [Role] {
         "peers.new" | "whereabouts.new" | "quorate-history.new" => &[Server, Bookkeeping],
         "refused" | "repairs" | "repairs.new" => &[Server, Bookkeeping],
         "quorate-recovering" | "recovered-from" | "recovered-from.new" => &[Server],
-        "quorate-salvaging" | "incoming-snapshot" => &[Server],
+        SALVAGING | SALVAGED | "incoming-snapshot" => &[Server],
 
         // The log.
         _ if is_segment(name) => &[Server, Evidence, Essential, Restored],

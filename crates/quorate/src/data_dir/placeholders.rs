@@ -9,7 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use quorate_base::Disk;
 use quorate_base::disk::{is_full, keep_outvoted};
 
-use super::files::{KEPT_SEGMENT, SPARE_SEGMENT, is_segment};
+use super::files::{KEPT_SEGMENT, SALVAGED, SALVAGING, SET_ASIDE, SPARE_SEGMENT, is_segment};
 
 /// The placeholders of a running member. The disk thread fills them while the flusher creates, renames and deletes
 /// them. Each of these looks at the directory before it changes it, so the disk is reachable only through the lock.
@@ -53,10 +53,11 @@ impl Placeholders {
         disk.remove(name)
     }
 
-    /// Removes the placeholders whose segments are gone, as after a rollback to an earlier release.
+    /// Completes a salvage, and removes the placeholders whose segments are gone, as after a rollback to an earlier release.
     pub(super) fn recover(&self) -> io::Result<()> {
         let disk = self.lock();
         let files = disk.list()?;
+        finish_salvage(&**disk, &files)?;
         for file in &files {
             if let Some(segment) = file.strip_suffix(KEPT_SEGMENT).or(file.strip_suffix(SPARE_SEGMENT))
                 && is_segment(segment)
@@ -95,6 +96,29 @@ pub(crate) fn hold(disk: &dyn Disk, suffix: &str, is_held: impl Fn(&str) -> bool
             created => drop(created?),
         }
     }
+    disk.sync_dir()
+}
+
+/// The last step of a salvage, if `files` show that it is due: renames the kept segments that were set aside to their
+/// placeholders. The new log would otherwise fill those, and the next salvage would delete the segments.
+pub(crate) fn finish_salvage(disk: &dyn Disk, files: &[String]) -> io::Result<()> {
+    let has = |name| files.iter().any(|file| file == name);
+    if !has(SALVAGED) || has(SALVAGING) {
+        return Ok(());
+    }
+    // A repeated salvage needs the segments, so its marker must be durably gone first.
+    disk.sync_dir()?;
+    for name in files {
+        if let Some(kept) = name
+            .strip_prefix(SET_ASIDE)
+            .map(|it| format!("{it}{KEPT_SEGMENT}"))
+            && len(disk, &kept)? == Some(0)
+        {
+            disk.rename(name, &kept)?;
+        }
+    }
+    disk.sync_dir()?;
+    disk.remove(SALVAGED)?;
     disk.sync_dir()
 }
 

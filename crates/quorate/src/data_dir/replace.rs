@@ -112,7 +112,7 @@ impl StateDisk {
         let disposal = Disposal::of(HistoryFile::may_be_disputed(&*self.disk), false);
         self.note(disposal);
         if let Err(error) = self.settle(disposal).and_then(|()| self.placeholders.recover()) {
-            tracing::warn!(%error, "cannot rename the state that a snapshot has replaced");
+            tracing::warn!(%error, "cannot rename the files of an interrupted snapshot or salvage");
         }
     }
 
@@ -281,10 +281,12 @@ impl StateDisk {
     }
 }
 
-/// Undoes a replacement that a crash has interrupted, for a tool that opens the state of a stopped member.
+/// Undoes a replacement that a crash has interrupted, for a tool that opens the state of a stopped member. It also
+/// completes the last step of a salvage.
 pub(crate) fn put_back(disk: &dyn Disk) -> Result<(), StartError> {
     let undo = || {
         let files = disk.list()?;
+        placeholders::finish_salvage(disk, &files)?;
         let mut interrupted = STATES
             .iter()
             .filter(|names| has(&files, names.old) && !has(&files, names.current));
@@ -293,7 +295,9 @@ pub(crate) fn put_back(disk: &dyn Disk) -> Result<(), StartError> {
                 .and_then(|()| disk.sync_dir())
         })
     };
-    undo().map_err(StartError::io("put back the state that a snapshot was replacing"))
+    undo().map_err(StartError::io(
+        "rename the files of an interrupted snapshot or salvage",
+    ))
 }
 
 fn has(files: &[String], name: &str) -> bool {

@@ -8,10 +8,10 @@ use std::sync::Arc;
 use quorate_base::disk::replace_file;
 use quorate_base::{Disk, DiskFile};
 
-use crate::data_dir::files::{KEPT_SEGMENT, SET_ASIDE, is_segment};
+use crate::data_dir::files::{SALVAGED, SALVAGING as MARKER, SET_ASIDE, is_segment};
+use crate::data_dir::placeholders::finish_salvage;
 use crate::error::StartError;
 
-const MARKER: &str = "quorate-salvaging";
 const STAGING: &str = "quorate-salvaging.new";
 
 /// The content of the marker: the cluster's ID in little-endian order, and one byte for each flag.
@@ -60,9 +60,10 @@ impl Marker {
         )
     }
 
-    pub(super) fn remove(disk: &dyn Disk) -> io::Result<()> {
-        disk.remove(MARKER)?;
-        disk.sync_dir()
+    /// Ends the salvage. After the rename, a start or any tool can do the rest.
+    pub(super) fn finish(disk: &dyn Disk) -> io::Result<()> {
+        disk.rename(MARKER, SALVAGED)?;
+        finish_salvage(disk, &disk.list()?)
     }
 
     /// Leaves the directory without a log, and without a damaged state machine.
@@ -96,23 +97,6 @@ impl Marker {
         };
         moved.write(disk).map(|()| moved)
     }
-}
-
-/// Gives the segments that a recovery has kept their final names. The next salvage would otherwise delete them.
-pub(super) fn fill_placeholders(disk: &dyn Disk) -> io::Result<()> {
-    let names = disk.list()?;
-    for name in &names {
-        if let Some(kept) = name
-            .strip_prefix(SET_ASIDE)
-            .map(|it| format!("{it}{KEPT_SEGMENT}"))
-            && names.contains(&kept)
-            && disk.open(&kept, false)?.is_empty()?
-        {
-            disk.rename(name, &kept)?;
-            disk.sync_dir()?;
-        }
-    }
-    Ok(())
 }
 
 /// Refuses a directory whose salvage has not finished.
@@ -166,5 +150,50 @@ impl Disk for SetAside {
 
     fn sync_dir(&self) -> io::Result<()> {
         Err(io::ErrorKind::ReadOnlyFilesystem.into())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::disk::{Fault, MemDisk};
+
+    use super::*;
+    use crate::data_dir::replace::{StateDisk, put_back};
+
+    const SEGMENT: &str = "wal-0000000000000001";
+    const KEPT: &str = "wal-0000000000000001.kept";
+
+    /// The steps of a salvage that concern the names of the files.
+    fn salvage(disk: &dyn Disk) -> io::Result<()> {
+        put_back(disk).map_err(io::Error::other)?;
+        let marker = Marker::read(disk, Path::new("")).map_err(io::Error::other)?;
+        marker.unwrap_or(Marker::new(1, false)).set_aside(disk, &[])?;
+        replace_file(disk, SEGMENT, "wal-prepare", b"new")?;
+        Marker::finish(disk)
+    }
+
+    #[test]
+    fn a_kept_segment_survives_a_crash_at_any_step_and_the_next_salvage() {
+        for nth in 0.. {
+            let medium = MemDisk::of(&[(SEGMENT.into(), "old".into()), (KEPT.into(), Vec::new())].into());
+            medium.fail_at(nth, Fault::Nothing(io::ErrorKind::Other));
+            let is_done = salvage(&medium).is_ok();
+            for seed in 0..16 {
+                let medium = medium.after_random_crash(seed);
+                // In between, the member may run and truncate its log.
+                if seed % 2 == 1 && check_finished(&medium, Path::new("")).is_ok() {
+                    let disk = StateDisk::new(medium.shared());
+                    disk.recover();
+                    disk.remove(SEGMENT).unwrap();
+                }
+                salvage(&medium).unwrap();
+                assert_eq!(medium.files()[KEPT], b"old", "call {nth}, seed {seed}");
+                assert!(!medium.files().contains_key(SALVAGED));
+            }
+            if is_done {
+                assert!(nth > 10, "only {nth} calls");
+                break;
+            }
+        }
     }
 }
