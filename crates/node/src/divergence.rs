@@ -175,6 +175,24 @@ mod tests {
     }
 
     #[test]
+    fn a_majority_has_one_hash_after_one_entry() {
+        // The samples are (peer, index, hash).
+        for (voters, samples, expected) in [
+            (3, [(2, 4, 1), (3, 4, 2), (2, 8, 3), (3, 8, 3)], true),
+            (5, [(2, 4, 1), (3, 4, 1), (2, 8, 2), (4, 8, 2)], false),
+        ] {
+            let mut hashes = StateHashes::default();
+            hashes.record(Index(4), 0);
+            hashes.record(Index(8), 0);
+            for (peer, index, hash) in samples {
+                hashes.compare(NodeId(peer), Index(index), hash);
+            }
+            let config = Membership::of((1..=voters).map(NodeId));
+            assert_eq!(hashes.has_majority(&config), expected, "{samples:?}");
+        }
+    }
+
+    #[test]
     fn a_member_is_outvoted_only_when_the_rest_are_no_quorum() {
         let config = Membership::of([1, 2, 3].map(NodeId));
         let mut hashes = StateHashes::default();

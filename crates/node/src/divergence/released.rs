@@ -1,14 +1,14 @@
-//! Forwards released methods to the detector. They do not know the members' sources, so all count as independent.
+//! Released methods that the node no longer uses. They do not know the members' sources, so all count as independent.
 
 use std::collections::BTreeMap;
 
 use quorate_base::{Index, NodeId};
 use quorate_raft::Membership;
+use quorate_raft::quorum::has_quorum;
 
 use super::{Standing, StateHashes};
 use crate::event::Nanos;
 use crate::repair::Sources;
-use crate::repair::detector::Finding;
 
 /// Stands for this member where the caller does not name it. Its real ID then counts as one without a hash.
 const UNNAMED: NodeId = NodeId::ZERO;
@@ -22,9 +22,15 @@ impl StateHashes {
         me: NodeId,
         can_repair: impl FnOnce() -> bool,
     ) -> Standing {
-        let standing = self
-            .comparison(config, me, Index::ZERO)
-            .standing(&Sources::default());
+        let standing = if self.outvoted_by(config).is_none() {
+            Standing::Plausible
+        } else if !self.may_have_majority(config, me) {
+            return Standing::NoMajority;
+        } else if self.has_majority(config) {
+            Standing::Diverged
+        } else {
+            Standing::InDoubt
+        };
         self.limit_doubt(now, standing, can_repair)
     }
 
@@ -37,8 +43,11 @@ impl StateHashes {
 
     /// Whether a quorum is known to have one state that is not this member's.
     pub fn has_majority(&self, config: &Membership) -> bool {
-        let comparison = self.comparison(config, UNNAMED, Index::ZERO);
-        comparison.finding(&Sources::default()) == Finding::Outvoted
+        self.others.values().flatten().any(|sample| {
+            has_quorum(config, |id| {
+                self.others.get(&id).is_some_and(|other| other.contains(sample))
+            })
+        })
     }
 
     /// Whether a quorum may have one state that is not that of `me`, which can then be repaired. A peer whose hash
