@@ -59,8 +59,7 @@ pub enum Refusal {
     /// The dialler shows the certificate of a client.
     #[error(
         "the peer presented a client certificate, which names no host and lacks `serverAuth`. A member \
-         needs a certificate that is valid for the host in its peer address: create one with `quorate cert \
-         add DIR --member NAME=HOST`"
+         needs a certificate that is valid for the host in its peer address"
     )]
     ClientCertificate,
     /// The dialler shows the certificate of another member.
