@@ -7,7 +7,7 @@ use std::path::Path;
 
 use quorate::StartError;
 use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
-use quorate::rejoin::Cause;
+use quorate::rejoin::{Cause, REPLACED};
 use quorate_server::backup::{Bump, recover_and_bump};
 
 use crate::admin::doctor::paragraph;
@@ -50,7 +50,8 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
 /// `--force-new-cluster`: makes a new cluster before the server starts, as etcd does, and logs what may be
 /// lost. A member that is alone stays as it is, so that the flag does no harm at the next start.
 pub fn force(dir: &Path) -> Result<(), Failure> {
-    let refused = |error: RecoverError| Failure::refused(format!("--force-new-cluster: {}", explain(&error)));
+    let refused =
+        |error: RecoverError| Failure::refused(format!("--force-new-cluster: {}", explain(dir, &error)));
     let (remains, _) = inspect(dir).map_err(refused)?;
     let members = &remains.membership.members;
     if members.len() == 1 && members.contains_key(&remains.id) {
@@ -87,13 +88,20 @@ fn inspect(dir: &Path) -> Result<(Remains, i64), RecoverError> {
 }
 
 fn failed(dir: &Path, error: &RecoverError) -> Failure {
-    Failure::refused(format!("recover: {}: {}", dir.display(), explain(error)))
+    Failure::refused(format!("recover: {}: {}", dir.display(), explain(dir, error)))
 }
 
-/// Adds the remedies for damage.
-fn explain(error: &RecoverError) -> String {
+/// Adds the remedies for damage and for an unfinished rejoin.
+fn explain(dir: &Path, error: &RecoverError) -> String {
     const SALVAGE: &str = "keep what is intact with `quorate salvage`";
+    let former = dir.join(REPLACED);
     match error {
+        RecoverError::Nothing | RecoverError::NeverJoined(_) if former.is_dir() => format!(
+            "this member was rejoining its cluster, and has received no data yet. Its former data is in {}. \
+             If no other survivor has newer data, move that directory out of the data directory, run \
+             `quorate recover` on it, and start the member with it as its `--data-dir`",
+            former.display()
+        ),
         RecoverError::Open(StartError::Log(error)) if error.is_corruption() => {
             format!("{error}. Recover from another survivor, or {SALVAGE}")
         }

@@ -132,6 +132,19 @@ async fn there_is_nothing_to_recover_in_an_empty_directory() {
     assert!(code == Some(1) && said.contains("no member data"), "{said}");
 }
 
+#[test]
+fn the_data_from_before_a_rejoin_is_named() {
+    let dir = common::fresh_dir("recover-rejoining");
+    let former = dir.path().join(quorate::rejoin::REPLACED);
+    fs::create_dir(&former).unwrap();
+    let args = ["recover", "--data-dir", dir.path().to_str().unwrap(), "--dry-run"];
+    let (code, said) = text(&quorate(&args, None));
+    assert!(
+        code == Some(1) && said.contains(former.to_str().unwrap()),
+        "{said}"
+    );
+}
+
 /// The first response with events or an error, for a watcher of `k` that has seen this revision.
 async fn resume_watch(server: &Server, seen: i64) -> WatchResponse {
     let create = WatchCreateRequest {
