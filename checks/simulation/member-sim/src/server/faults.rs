@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -34,6 +35,8 @@ pub struct Faults<'a, 'b> {
     forgetful: RefCell<BTreeSet<String>>,
     /// The previous faults, and their targets.
     earlier: RefCell<Vec<(Fault, Machines<'a>)>>,
+    /// The times in which some address led to a twin.
+    crossings: RefCell<Vec<Range<Duration>>>,
 }
 
 impl<'a, 'b> Faults<'a, 'b> {
@@ -48,6 +51,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             old_copies,
             forgetful: RefCell::default(),
             earlier: RefCell::default(),
+            crossings: RefCell::default(),
         }
     }
 
@@ -89,6 +93,10 @@ impl<'a, 'b> Faults<'a, 'b> {
     /// Fails if the fault cannot be injected, unless a previous one explains that.
     pub async fn inject(&self, fault: Fault, targets: &Machines<'a>) -> Result<(), String> {
         self.cluster.compared.take();
+        if fault == Fault::Twin {
+            let now = self.cluster.world.journal.now();
+            self.crossings.borrow_mut().push(now..Duration::MAX);
+        }
         self.carry_out(fault, targets).await?;
         self.earlier.borrow_mut().push((fault, targets.clone()));
         if matches!(fault, Fault::CorruptStore | Fault::CorruptLog | Fault::Diverged) {
@@ -110,14 +118,27 @@ impl<'a, 'b> Faults<'a, 'b> {
                 (_, Recovery) => fault == Recovery,
                 // A member that was killed may never have written its store.
                 (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade) => was_struck && fault == Diverged,
-                // Nor has one that a twin has rejected, which only a release without history IDs heeds.
-                (io::ErrorKind::NotFound, Twin) => {
-                    fault == Diverged && machine.flags.borrow().features < super::CURRENT_LEVEL
-                }
+                (io::ErrorKind::NotFound, Twin) => fault == Diverged && self.was_stopped_by_twin(machine),
                 _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
             }
         });
         self.cluster.world.missed(miss, is_explained)
+    }
+
+    /// Whether the member has recorded a final rejection while a twin was in reach, and no clone can have caused it.
+    /// Only a release without history IDs heeds a twin. It then stops without writing its store.
+    fn was_stopped_by_twin(&self, machine: &Machine<'a>) -> bool {
+        let was_rejected = self.crossings.borrow().iter().any(|crossing| {
+            let rejected = machine.volume.named_after("refused", crossing.start);
+            rejected.is_some_and(|at| crossing.contains(&at))
+        });
+        let has_clone = self
+            .cluster
+            .clones
+            .borrow()
+            .iter()
+            .any(|it| it.name() == machine.name());
+        was_rejected && !has_clone && machine.flags.borrow().features < quorate_node::history::HISTORY_LEVEL
     }
 
     async fn carry_out(&self, fault: Fault, targets: &Machines<'a>) -> Result<(), String> {
@@ -200,6 +221,11 @@ impl<'a, 'b> Faults<'a, 'b> {
                 .for_each(|machine| cluster.cross_routes(machine, false)),
             Fault::FullDisk => targets.iter().for_each(|machine| machine.volume.fill(None)),
             _ => {}
+        }
+        if !cluster.members.iter().any(|machine| machine.is_crossed.get()) {
+            for crossing in self.crossings.borrow_mut().iter_mut() {
+                crossing.end = crossing.end.min(cluster.world.journal.now());
+            }
         }
     }
 
@@ -438,7 +464,6 @@ impl<'a> Cluster<'a> {
             cluster: owner.cluster,
             source: source.clone(),
             at: self.world.journal.now(),
-            was_crossed: source.is_crossed.get(),
         });
         if targets.len() == 1 {
             return self

@@ -11,7 +11,7 @@ use quorate_env::fs::{Directory, File, FileId, FileSystem, Lock, Metadata};
 use quorate_test_cluster::parts::disk::{Contents, Edit, Inode};
 
 use super::process::Life;
-use super::volume::{CAPACITY, Erased, Medium, Tree, Volume};
+use super::volume::{Erased, Medium, Tree, Volume};
 use crate::marker;
 
 #[derive(Clone, Debug)]
@@ -88,7 +88,6 @@ impl Mount {
                 last_copies: &markers - &left.unwrap_or_default(),
                 markers,
                 was_replaced: new.is_some(),
-                was_disk_filled: medium.capacity != CAPACITY,
             };
             medium.erased.push(erased);
         }

@@ -39,8 +39,8 @@ pub struct Network {
     apart: Mutex<BTreeSet<String>>,
     /// The addresses that reach both sides.
     bridges: Mutex<BTreeSet<String>>,
-    /// When a partition between two addresses last ended.
-    healed: Mutex<BTreeMap<[String; 2], Duration>>,
+    /// When each partition began, and the pairs of addresses that it separated.
+    cuts: Mutex<BTreeMap<Duration, Vec<[String; 2]>>>,
     /// The additional delay of the data for some addresses.
     latencies: Mutex<BTreeMap<String, Duration>>,
 }
@@ -99,7 +99,7 @@ impl Network {
             routes: Mutex::default(),
             apart: Mutex::default(),
             bridges: Mutex::default(),
-            healed: Mutex::default(),
+            cuts: Mutex::default(),
             latencies: Mutex::default(),
         }
     }
@@ -133,13 +133,15 @@ impl Network {
 
     /// A partial partition, in which `bridges` still reach both sides.
     pub fn partition_except(&self, apart: BTreeSet<String>, bridges: BTreeSet<String>) {
-        let addresses = Vec::from_iter(lock(&self.ports).keys().map(|(_, address)| address.clone()));
-        for one in &addresses {
-            let cut = addresses.iter().filter(|other| self.separates(one, other));
-            lock(&self.healed).extend(cut.map(|other| ([one.clone(), other.clone()], self.journal.now())));
-        }
         *lock(&self.apart) = apart;
         *lock(&self.bridges) = bridges;
+        let addresses = Vec::from_iter(lock(&self.ports).keys().map(|(_, address)| address.clone()));
+        let mut pairs = Vec::new();
+        for one in &addresses {
+            let cut = addresses.iter().filter(|other| self.separates(one, other));
+            pairs.extend(cut.map(|other| [one.clone(), other.clone()]));
+        }
+        lock(&self.cuts).insert(self.journal.now(), pairs);
         for port in lock(&self.ports).values().filter_map(Weak::upgrade) {
             port.disconnect_from(DEAD_AFTER, |other| self.separates(&port.address, other));
         }
@@ -152,8 +154,10 @@ impl Network {
         WINDOW * 1000 / latency.as_millis() as usize
     }
 
-    pub fn has_separated(&self, one: &str, other: &str, since: Duration) -> bool {
-        self.separates(one, other) || lock(&self.healed).get(&[one.into(), other.into()]) > Some(&since)
+    pub fn separated_at(&self, one: &str, other: &str, at: Duration) -> bool {
+        let cuts = lock(&self.cuts);
+        let last = cuts.range(..=at).next_back();
+        last.is_some_and(|(_, pairs)| pairs.iter().any(|pair| *pair == [one, other]))
     }
 
     pub fn separates(&self, one: &str, other: &str) -> bool {

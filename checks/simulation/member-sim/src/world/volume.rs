@@ -68,7 +68,6 @@ pub struct Erased {
     pub last_copies: Markers,
     /// Another file has taken its name.
     pub was_replaced: bool,
-    pub was_disk_filled: bool,
 }
 
 #[derive(Debug)]
