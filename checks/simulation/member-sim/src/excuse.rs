@@ -14,8 +14,6 @@ pub enum Excuse {
     LogTruncated,
     /// A member deletes its spare with the right value, because two stores that were each falsified confirm the new one.
     FalselyConfirmed,
-    /// An undisputed spare with the right value gives way to a later one, or on a full disk.
-    SpareGaveWay,
     /// A write went only to files that a fault had just deleted.
     DeletedFiles,
     /// A clone needs no peer that can reach its original.
@@ -44,8 +42,7 @@ impl Excuse {
             Excuse::JoinedTwin
             | Excuse::RivalRecoveries
             | Excuse::RolledBackHalf
-            | Excuse::FalselyConfirmed
-            | Excuse::SpareGaveWay => 1,
+            | Excuse::FalselyConfirmed => 1,
         };
         (4 * cases * percent / 100).clamp(1, 4 + cases * percent / 100)
     }

@@ -252,6 +252,7 @@ impl Cluster<'_> {
     }
 
     async fn compare_through(&self, machine: &Machine<'_>) -> Result<(), String> {
+        let began = self.world.journal.now();
         let response = machine.call(Duration::from_secs(20), |replica| async move {
             let root = replica.cluster().authorize_root(&Caller::default()).await?;
             replica.cluster().compare_keys(&root).await
@@ -265,8 +266,7 @@ impl Cluster<'_> {
         compared.extend(result.compared.iter().map(|it| (it.clone(), differs(it.clone()))));
         // A clone takes part under the name of its original.
         compared.insert(machine.label.clone(), differs(machine.name()));
-        let mut forgeries = self.ledger.forgeries.borrow_mut();
-        forgeries.differed.extend(result.different.iter().cloned());
+        self.note_comparison(began, &result.compared, &result.different);
         Ok(())
     }
 
@@ -374,15 +374,10 @@ impl Cluster<'_> {
         }
         let missing = &at_home - &served;
         if is_healthy && !missing.is_empty() {
-            // A store that lags or is damaged cannot be compared before a copy replaces it.
-            let is_unopposed = self.voters().len() == 2 || !was_disputed;
-            if (is_unopposed || ledger.forgeries.borrow().has_silent_copies)
+            if let Some(proof) = self.why_not_outvoted(was_disputed)
                 && missing.iter().all(is_falsified)
             {
-                self.world.excuse(
-                    Excuse::NotOutvoted,
-                    format!("all voters have copied {missing:?} from one store"),
-                );
+                self.world.excuse(Excuse::NotOutvoted, proof);
             } else {
                 let what =
                     format!("the writes {missing:?} are not served, although a majority has kept its data");

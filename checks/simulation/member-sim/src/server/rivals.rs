@@ -12,8 +12,14 @@ pub struct Request<'a> {
     pub cluster: u64,
     pub source: Rc<Machine<'a>>,
     pub at: Duration,
-    /// Its address led to another cluster then.
-    pub was_crossed: bool,
+}
+
+impl Request<'_> {
+    /// When its source wrote the new cluster's identity, which may be the very moment of the request.
+    fn committed_at(&self) -> Option<Duration> {
+        let before = self.at.saturating_sub(Duration::from_nanos(1));
+        self.source.volume.named_after("identity", before)
+    }
 }
 
 impl Cluster<'_> {
@@ -22,21 +28,22 @@ impl Cluster<'_> {
         let requests = self.recoveries.borrow();
         let mut pairs =
             (0..requests.len()).flat_map(|at| requests[..at].iter().zip(std::iter::repeat(&requests[at])));
-        let (first, second) = pairs.find(|(first, second)| {
+        pairs.find_map(|(first, second)| {
             let (one, other) = (&first.source, &second.source);
-            let was_cut = first.was_crossed
-                || second.was_crossed
-                || self
-                    .world
-                    .network
-                    .has_separated(&one.address, &other.address, second.at);
-            first.cluster == second.cluster
+            let at = first.committed_at()?.max(second.committed_at()?);
+            let are_theirs = [one, other]
+                .iter()
+                .filter_map(|it| it.cluster())
+                .all(|it| clusters.contains(&it));
+            let are_rivals = first.cluster == second.cluster
+                && clusters[0] != clusters[1]
                 && !clusters.contains(&first.cluster)
-                && one.label != other.label
-                && was_cut
-        })?;
-        let (one, other) = (&first.source.label, &second.source.label);
-        (clusters[0] != clusters[1])
-            .then(|| format!("{one} and {other} were both recovered, and could not reach each other"))
+                && are_theirs
+                && self.world.network.separated_at(&one.address, &other.address, at);
+            let (one, other) = (&one.label, &other.label);
+            are_rivals.then(|| {
+                format!("a partition separated {one} and {other} at the second recovery, at {at:.3?}")
+            })
+        })
     }
 }
