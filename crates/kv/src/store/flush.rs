@@ -195,7 +195,8 @@ impl Flush {
         let (disk, shared) = (self.disk.inner(), self.shared.clone());
         let replaced = self.shared.replaced();
         let on_disk = on_disk.filter(|_| !*replaced)?;
-        let scrubbed = Scrubber { disk, shared }.verify(&on_disk, &ScrubPosition::default(), &mut |_| false);
+        let scrubbed =
+            Scrubber { disk, shared }.verify(&on_disk, None, &ScrubPosition::default(), &mut |_| false);
         let Damage { bytes, why, .. } = scrubbed.err()?.downcast().ok()?;
         Some(damage_error(self.backend.damage().record_at(bytes, why)))
     }

@@ -3,9 +3,10 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::Arc;
 
 use bytes::Bytes;
-use quorate_base::Disk;
+use quorate_base::{Disk, DiskFile};
 use redb::TableHandle;
 
 use crate::codec::DecodeError;
@@ -29,7 +30,11 @@ pub(crate) struct Readable {
 
 impl Readable {
     pub(crate) fn open(disk: &dyn Disk) -> io::Result<Readable> {
-        let pages = Pages::open(disk.open(FILE, false)?, Checks::Structure)?;
+        Readable::of(disk.open(FILE, false)?)
+    }
+
+    pub(crate) fn of(file: Arc<dyn DiskFile>) -> io::Result<Readable> {
+        let pages = Pages::open(file, Checks::Structure)?;
         Ok(Readable {
             pages,
             orphans: Orphans::new(),

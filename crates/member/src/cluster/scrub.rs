@@ -4,6 +4,8 @@
 //! A background scrub begins three quarters of the interval after the previous one, and takes at most the last
 //! quarter. Its position is saved, so restarts do not delay it. The log comes first and is not resumed, because a
 //! start verifies it anyway.
+//!
+//! A scrub also compares the store with the spare. If all members have copies of one store, that is the only second opinion.
 
 use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -13,6 +15,7 @@ use std::time::Duration;
 use quorate::{LogScrubPosition, MetricsText};
 use quorate_admin::repair::{MemberScrubbed, Scrub};
 use quorate_admin::{Id, Millis};
+use quorate_base::disk::OUTVOTED;
 use quorate_base::{Damage, Disk, Index, StateMachine};
 use quorate_kv::{Kv, ScrubPosition, ScrubStep, Scrubber};
 use tokio::sync::Notify;
@@ -21,6 +24,8 @@ use tokio::time::{Instant, sleep};
 use super::repair::Repairs;
 use crate::{Cluster, Error, Root, now_millis};
 
+/// The store that a copy has replaced, until an independent one confirms that copy.
+const SPARE: &str = "store.spare";
 /// Bytes per second. A background scrub is as slow as its interval allows, and a requested one has the highest rate.
 const MIN_RATE: u64 = 1 << 20;
 /// A step reads at most about this much.
@@ -301,7 +306,9 @@ impl<'a> Pass<'a> {
             let max_bytes = self.rate().clamp(STEP_BYTES, STORE_STEP_BYTES);
             let shrink = self.cluster.options.shrink;
             let max_bytes = shrink.limit("scrub.store", max_bytes, 64 << 10..=1 << 20);
-            let step = quorate_env::spawn_blocking(move || step(&scrubber, &from, max_bytes)).await;
+            let disk = repairs.history.disk();
+            let step =
+                quorate_env::spawn_blocking(move || step(&scrubber, disk.as_deref(), &from, max_bytes)).await;
             match step.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
                 // A snapshot has replaced the store.
                 Ok(None) => {}
@@ -366,13 +373,31 @@ impl<'a> Pass<'a> {
 }
 
 /// One step of the store. It reads for longer if it took long to begin, so that it gets ahead on any disk.
-fn step(scrubber: &Scrubber, from: &ScrubPosition, max_bytes: u64) -> io::Result<Option<ScrubStep>> {
+fn step(
+    scrubber: &Scrubber,
+    disk: Option<&dyn Disk>,
+    from: &ScrubPosition,
+    max_bytes: u64,
+) -> io::Result<Option<ScrubStep>> {
     let (called, mut deadline) = (Instant::now(), None);
-    scrubber.step(from, |bytes| {
+    let spare = disk.and_then(|disk| disk.open(SPARE, false).ok());
+    let step = scrubber.step_beside(spare, from, |bytes| {
         let now = Instant::now();
         bytes >= max_bytes
             || now >= *deadline.get_or_insert(now + (now - called).clamp(STEP_TIME, STEP_TIME * 4))
-    })
+    })?;
+    if let Some((disk, revision)) = disk.zip(step.as_ref().and_then(|it| it.contradicted)) {
+        // The flusher may be keeping a store meanwhile, under the lowest free number.
+        let file = format!("store{OUTVOTED}{}", now_millis());
+        disk.rename(SPARE, &file)?;
+        disk.sync_dir()?;
+        tracing::error!(
+            revision,
+            file,
+            "the store differs from the one that it has replaced, so either is wrong: see `quorate diff`"
+        );
+    }
+    Ok(step)
 }
 
 #[cfg(test)]

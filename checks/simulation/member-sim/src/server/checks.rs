@@ -311,6 +311,7 @@ impl Cluster<'_> {
             rows = read(&self.members[0], Read::Linearizable).await?;
         }
         let is_falsified = |number: &u32| rows.get(number).is_some_and(|value| is_wrong(value));
+        let mut in_reported_spares = Markers::new();
         let mut was_disputed = !ledger.forgeries.borrow().differed.is_empty();
         for machine in self.all_machines() {
             self.check_removals(&machine)?;
@@ -334,7 +335,9 @@ impl Cluster<'_> {
                 .await
                 .ok_or("a healthy member gives no report")?
                 .kept;
-            was_disputed |= kept.iter().any(|kept| kept.path.contains(OUTVOTED));
+            was_disputed |= kept
+                .iter()
+                .any(|it| it.path.contains(OUTVOTED) && !is_contradicted_spare(&it.path));
             let is_reported = |name: &str| kept.iter().any(|kept| kept.path.ends_with(name));
             let is_kept = |name: &str| {
                 name == REPLACED
@@ -345,6 +348,7 @@ impl Cluster<'_> {
                 continue;
             };
             present.extend(data.markers(&is_kept));
+            in_reported_spares.extend(data.markers(&|name| is_reported(name) && is_contradicted_spare(name)));
             // By repair rule 13, only an undisputed store is kept without a report, in case its replacement is wrong.
             if !ledger.forgeries.borrow().differed.contains(&machine.label) {
                 let names = machine.volume.list(DATA);
@@ -374,7 +378,10 @@ impl Cluster<'_> {
         }
         let missing = &at_home - &served;
         if is_healthy && !missing.is_empty() {
-            if let Some(proof) = self.why_not_outvoted(was_disputed)
+            let is_reported = !was_disputed && missing.is_subset(&in_reported_spares);
+            let outdated =
+                is_reported.then(|| format!("only outdated stores had {missing:?}, and they are reported"));
+            if let Some(proof) = self.why_not_outvoted(was_disputed).or(outdated)
                 && missing.iter().all(is_falsified)
             {
                 self.world.excuse(Excuse::NotOutvoted, proof);
@@ -393,6 +400,12 @@ impl Cluster<'_> {
             None => Err("the search for a linearization is exhausted".into()),
         }
     }
+}
+
+/// A scrub numbers the spare that it keeps by the time of day. Other kept stores are numbered from 1.
+fn is_contradicted_spare(path: &str) -> bool {
+    path.split_once(OUTVOTED)
+        .is_some_and(|(_, number)| number.len() > 9)
 }
 
 #[cfg(test)]

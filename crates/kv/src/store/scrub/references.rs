@@ -3,6 +3,7 @@
 //! If a transaction has built on an outdated page, its commit has valid checksums at every level, and may be a valid
 //! tree. Only the other tables show that rows are missing or outdated.
 
+use std::cell::Cell;
 use std::io;
 
 use bytes::Bytes;
@@ -19,6 +20,9 @@ use crate::store::row::{Attached, Change, Changes, Keys, Latest, Leases, OnDisk,
 pub(super) struct References<'a> {
     pub file: Readable,
     pub state: &'a Flushed,
+    /// An earlier store of the same history, and a revision in which it differs.
+    pub earlier: Option<Readable>,
+    pub contradicted: Cell<Option<i64>>,
 }
 
 impl References<'_> {
@@ -37,7 +41,11 @@ impl References<'_> {
             }
             Changes::SLOT => {
                 let place = file.decoded::<Changes, _>(Changes::get_key(key))?;
-                self.check_change(place, &file.whole_change(place, value)?)
+                let change = file.whole_change(place, value)?;
+                if self.differs_from_earlier(place, &change) == Some(true) {
+                    self.contradicted.set(Some(place.0));
+                }
+                self.check_change(place, &change)
             }
             Leases::SLOT => file.decode::<Leases>(key, value).map(drop),
             Attached::SLOT => {
@@ -52,6 +60,15 @@ impl References<'_> {
             // Pieces are checked with their changes.
             _ => Ok(()),
         }
+    }
+
+    fn differs_from_earlier(&self, place: Place, change: &Change) -> Option<bool> {
+        let earlier = self.earlier.as_ref()?;
+        let other = earlier
+            .whole_change(place, &earlier.get::<Changes>(&place).ok()??)
+            .ok()?;
+        let [ours, theirs] = [change, &other].map(|it| (&it.key, it.put.as_ref().map(|put| &put.value)));
+        Some(ours != theirs)
     }
 
     fn check_index(&self, (key, latest): (Bytes, Latest)) -> io::Result<()> {

@@ -68,6 +68,11 @@ fn load(disk: &dyn Disk) -> io::Result<Saved> {
 }
 
 impl History {
+    /// The data directory, once the store is open.
+    pub fn disk(&self) -> Option<Arc<dyn Disk>> {
+        self.disk.get().cloned()
+    }
+
     /// Loads the file, and returns whether there is a valid one. Without one, the schedules of scrubs and comparisons
     /// begin `now`.
     pub fn open(&self, disk: Arc<dyn Disk>, now: Millis) -> bool {

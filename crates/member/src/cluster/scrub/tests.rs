@@ -165,7 +165,7 @@ fn an_interrupted_verification_does_not_begin_again() {
 async fn a_step_on_a_fast_disk_ends_as_soon_as_it_has_read_its_bytes() {
     let kv = flushed_store(&MemDisk::default());
     let read = |bytes| {
-        step(&kv.scrubber(), &ScrubPosition::default(), bytes)
+        step(&kv.scrubber(), None, &ScrubPosition::default(), bytes)
             .unwrap()
             .unwrap()
     };
@@ -174,4 +174,33 @@ async fn a_step_on_a_fast_disk_ends_as_soon_as_it_has_read_its_bytes() {
     assert_eq!(whole.next, None);
     assert!((whole.bytes / 2..whole.bytes).contains(&half.bytes));
     assert_eq!(read(half.bytes), half);
+}
+
+#[test]
+fn only_a_spare_that_contradicts_the_store_is_kept() {
+    for (key, bytes, is_kept) in [
+        ("key-0", 3000, false),
+        ("key-0", 2999, true),
+        ("other", 3000, true),
+    ] {
+        let disk = MemDisk::default();
+        let mut earlier = empty_store(&disk);
+        apply(&mut earlier, put(key, bytes));
+        while let Some(job) = earlier.job(true) {
+            job().unwrap();
+        }
+        drop(earlier);
+        disk.rename("store", SPARE).unwrap();
+        let (kv, mut next) = (flushed_store(&disk), Some(ScrubPosition::default()));
+        while let Some(from) = next {
+            next = step(&kv.scrubber(), Some(&disk), &from, 1).unwrap().unwrap().next;
+        }
+        let files = disk.list().unwrap();
+        assert_eq!(
+            files.iter().any(|it| quorate::files::Role::Kept.includes(it)),
+            is_kept,
+            "{files:?}"
+        );
+        assert_eq!(files.contains(&SPARE.to_owned()), !is_kept);
+    }
 }

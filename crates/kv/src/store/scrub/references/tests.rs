@@ -138,7 +138,14 @@ fn every_missing_or_outdated_row_is_found() {
 
 fn passes(disk: &MemDisk, state: &Flushed, table: usize, (key, row): &(Bytes, Bytes)) -> bool {
     let file = Readable::open(disk).unwrap();
-    References { file, state }.check(table, key, row).is_ok()
+    References {
+        file,
+        state,
+        earlier: None,
+        contradicted: Default::default(),
+    }
+    .check(table, key, row)
+    .is_ok()
 }
 
 #[test]
