@@ -406,7 +406,8 @@ impl Node {
                 self.out.answer(token, Failure::Unknown(Reason::Busy));
             }
         }
-        self.outgoing.abort_all(self.now, &mut self.out);
+        let base = self.raft.log().base().last;
+        self.outgoing.abort_all(self.now, base, &mut self.out);
         let opens = |op: &SnapshotOp| matches!(op, SnapshotOp::Open { .. });
         self.out.effects.snapshots.retain(|op| !opens(op));
         let needs_machine = |op: &RepairOp| matches!(op, RepairOp::Inspect(_) | RepairOp::DeleteCopy);

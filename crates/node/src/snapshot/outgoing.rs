@@ -1,7 +1,7 @@
 //! The sending side of snapshot transfers. There may be one to each follower at once. Each has its own view
 //! of the state machine, and all share one [`Budget`].
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
 use quorate_base::{Backoff, Index, LogId, NodeId, Term};
@@ -33,6 +33,8 @@ pub(crate) struct Outgoing {
     last: StreamId,
     /// The pause before the next transfer, for each follower to which one failed.
     backoffs: BTreeMap<NodeId, Failures>,
+    /// The followers whose last transfer was [replaced by a probe](Outgoing::abort_all).
+    probed: BTreeSet<NodeId>,
     budget: Budget,
     /// The stream that sent the last piece. The streams after it come first.
     last_sender: StreamId,
@@ -103,6 +105,7 @@ impl Outgoing {
             // a restart.
             last: config.nonce >> 1,
             backoffs: BTreeMap::new(),
+            probed: BTreeSet::new(),
             budget: Budget::new(config.snapshot_rate),
             last_sender: 0,
             chunk_bytes: config.chunk_bytes,
@@ -157,14 +160,24 @@ impl Outgoing {
         self.streams.contains_key(&id)
     }
 
-    /// The state machine is damaged, so all transfers that have a view or wait for one fail.
-    pub(crate) fn abort_all(&mut self, now: Nanos, out: &mut Outbox) {
+    /// The state machine is damaged, so all transfers that have a view or wait for one end.
+    ///
+    /// The follower may have more entries than it has acknowledged, and the only intact state. So before each failure,
+    /// the core probes it at the log's `base`, as it does after a snapshot. Only the response counts as a match.
+    pub(crate) fn abort_all(&mut self, now: Nanos, base: LogId, out: &mut Outbox) {
         let open = self
             .streams
             .iter()
             .filter(|(_, stream)| stream.backoff_until.is_none());
         for id in open.map(|(id, _)| *id).collect::<Vec<_>>() {
-            self.fail(now, id, out);
+            let to = self.streams[&id].to;
+            if self.streams[&id].is_for_repair() || self.probed.remove(&to) {
+                self.fail(now, id, out);
+            } else {
+                self.probed.insert(to);
+                out.inputs.push(Input::SnapshotSent { to, last: Some(base) });
+                self.close(id, out);
+            }
         }
     }
 

@@ -154,6 +154,27 @@ fn an_intact_replica_that_cannot_catch_up_is_recovered() {
 }
 
 #[test]
+fn a_damaged_leader_sends_its_log_to_a_follower_that_it_has_lost_before_any_response() {
+    run(None, async |fleet| {
+        corrupt(&fleet.hosts[..2]).await;
+        // Its host stays connected during the election.
+        let intact = &fleet.hosts[2];
+        let stopped = intact.call(SETTLING, async |groups| {
+            groups.get(AIMED).unwrap().shutdown().await
+        });
+        stopped.await.unwrap();
+        start(&fleet.hosts[..2]).await;
+        let leads = |host: &Host<'_>| host.groups().unwrap().get(AIMED).unwrap().status().is_leader();
+        while !fleet.hosts[..2].iter().any(leads) {
+            sleep(Duration::from_millis(100)).await;
+        }
+        intact.kill();
+        sleep(Duration::from_secs(1)).await;
+        start(&fleet.hosts[2..3]).await;
+    });
+}
+
+#[test]
 fn corrupt_replicas_with_the_whole_log_lose_nothing() {
     run(Some(Remedy::Recover), async |fleet| {
         report(&fleet.hosts[..3], DamageKind::Corrupt).await;
