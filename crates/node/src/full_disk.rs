@@ -62,6 +62,8 @@ pub(crate) struct FullDisk {
     tried_any: bool,
     /// The commit index at which a snapshot last found no room.
     snapshot_failed_at: Option<Index>,
+    /// The most bytes that a transfer has staged since the last complete one.
+    most_staged: u64,
 }
 
 impl FullDisk {
@@ -74,6 +76,7 @@ impl FullDisk {
             next_attempt: 0,
             tried_any: false,
             snapshot_failed_at: None,
+            most_staged: 0,
         }
     }
 
@@ -121,6 +124,16 @@ impl FullDisk {
 
     pub(crate) fn snapshot_failed(&mut self, raft: &Raft) {
         self.snapshot_failed_at = Some(raft.commit());
+    }
+
+    /// A transfer that gets further than those that have failed shows that there is more space now.
+    pub(crate) fn snapshot_staged(&mut self, len: u64, is_finished: bool) {
+        if len > self.most_staged {
+            (self.most_staged, self.snapshot_failed_at) = (len, None);
+        }
+        if is_finished {
+            self.most_staged = 0;
+        }
     }
 
     /// A repair has received its snapshot. That does not advance the commit index.
@@ -283,6 +296,20 @@ mod tests {
         assert_eq!(taken(Space::Out, &[]), Some(append(&[])));
         assert_eq!(taken(Space::Out, &both), Some(append(&both[..1])));
         assert_eq!(taken(Space::Out, &[command(7), entry::encode_noop(at(8))]), None);
+    }
+
+    #[test]
+    fn a_shortage_ends_when_a_transfer_gets_further() {
+        let mut full = FullDisk::new(100);
+        for _ in 0..2 {
+            full.snapshot_staged(20, false);
+            full.snapshot_failed_at = Some(Index(1));
+            for (len, lasts) in [(10, true), (20, true), (30, false)] {
+                full.snapshot_staged(len, false);
+                assert_eq!(full.snapshot_failed_at.is_some(), lasts, "{len}");
+            }
+            full.snapshot_staged(40, true);
+        }
     }
 
     #[test]

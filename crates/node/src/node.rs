@@ -812,6 +812,9 @@ impl Node {
     }
 
     fn on_staged(&mut self, stage: u64, len: u64, finished: bool) {
+        if self.repairs.is_hosted {
+            self.full_disk.snapshot_staged(len, finished);
+        }
         if let Some((from, term, meta)) = self.incoming.staged(stage, len, finished, &mut self.out) {
             let meta = Box::new(meta);
             self.raft.step(Input::SnapshotStaged { from, term, meta });

@@ -200,6 +200,17 @@ impl Node {
         self.update_repairs();
     }
 
+    /// Asks again for a snapshot that has found the disk full. Nothing else shows whether it fits by now.
+    #[doc(hidden)]
+    pub fn recheck_space(&mut self, now: Nanos) {
+        self.now = self.now.max(now);
+        self.full_disk.ask_for_snapshot(&self.raft, &mut self.out);
+        if let Some(target) = &mut self.repairs.target {
+            target.retry_for_space(self.now);
+            self.note_repairs();
+        }
+    }
+
     /// Returns what repairs have asked for since the last call.
     pub fn take_repair_ops(&mut self) -> Vec<RepairOp> {
         std::mem::take(&mut self.repairs.ops)

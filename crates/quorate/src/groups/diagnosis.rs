@@ -9,9 +9,8 @@ use quorate_node::groups::{Placement, ReplicaReport, ReplicaSet, ReplicaState};
 
 use super::Groups;
 use super::error::GroupError;
-use super::inspect::{Reports, has_quorum, is_intact, is_unseen, stranded_voter, voters};
+use super::inspect::{Reports, has_quorum, is_intact, is_unseen, lacks_space, stranded_voter, voters};
 use super::recovery::best_source;
-use crate::repair::RepairObstacle;
 
 /// A remedy is named only if it still applies after this many election timeouts.
 const CONFIRM_AFTER: u32 = 3;
@@ -180,9 +179,7 @@ impl Situation<'_> {
         if let Some(hosts) = hosts_with(|it| it.state == Unreachable) {
             return Some(GroupRemedy::Start(hosts));
         }
-        if let Some(hosts) =
-            hosts_with(|it| it.state == OutOfSpace || it.obstacle == Some(RepairObstacle::NoSpace))
-        {
+        if let Some(hosts) = hosts_with(lacks_space) {
             return Some(GroupRemedy::FreeSpace(hosts));
         }
         if serves {

@@ -35,6 +35,8 @@ pub(crate) enum Report {
     Placement(Placement),
     /// The disk space for the log has changed.
     Space(Space),
+    /// The host has told an inquirer that this replica lacks disk space.
+    RecheckSpace,
     /// What a handshake has shown about a peer's history.
     History(RepairEvent),
     /// The node cannot go on.

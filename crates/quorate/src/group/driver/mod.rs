@@ -375,6 +375,7 @@ impl<S: StateMachine> Driver<S> {
                     seat.hosted.set_placement(placement);
                 }
             }
+            Done::Report(Report::RecheckSpace) => self.node.recheck_space(now),
             Done::Permit(stream, permit) => self.machine.permitted(stream, permit),
             Done::Report(Report::Space(space)) => {
                 self.local.set_space(space);
