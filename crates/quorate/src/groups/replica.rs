@@ -3,7 +3,7 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU32;
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use quorate_base::{Damage, DamageKind, Disk, GroupId, Index, NodeId, StateMachine};
 use quorate_node::event::MachineOp;
@@ -51,6 +51,8 @@ pub(super) struct Host<S: StateMachine> {
     pub router: Arc<Router>,
     pub slots: Arc<Slots<S>>,
     pub catalog: Arc<SharedCatalog>,
+    /// The catalog has caught up since the start, or the host has stopped waiting for that.
+    pub admits: AtomicBool,
     pub log: HostLog,
     pub files: Arc<Files>,
     pub pool: Arc<Pool>,
@@ -216,7 +218,7 @@ impl<S: StateMachine> Host<S> {
             }
             let ending = Ending(shared.clone());
             self.router.set_route(group, Some(Route::To(shared.reports())));
-            self.send_placement(group);
+            self.send_placement(group, label.id());
             *starting = None;
             driver.run(first).await?;
             let Some(&recovery) = shared.hosting.as_ref().and_then(|hosting| hosting.recovery.get()) else {
@@ -230,11 +232,18 @@ impl<S: StateMachine> Host<S> {
         }
     }
 
-    /// Tells a running replica its placement.
-    pub(super) fn send_placement(&self, group: GroupId) {
-        let placement = self.catalog.lock().placement(group).cloned();
+    /// Tells a running replica its placement, and then whether it may take requests.
+    pub(super) fn send_placement(&self, group: GroupId, id: NodeId) {
+        // This is read first, so that the placement is at least as recent.
+        let admits = self.admits.load(SeqCst);
+        let catalog = self.catalog.lock();
+        let (placement, is_obsolete) = (catalog.placement(group).cloned(), catalog.is_obsolete(group, id));
+        drop(catalog);
         if let Ok(placement) = placement {
             self.router.report(group, Report::Placement(placement));
+        }
+        if admits && !is_obsolete {
+            self.router.report(group, Report::Admitted);
         }
     }
 

@@ -109,6 +109,7 @@ pub(crate) async fn start<S: StateMachine>(
         router: router.clone(),
         slots: slots.clone(),
         catalog: catalog.clone(),
+        admits: false.into(),
         log: log.clone(),
         files,
         pool: pool.clone(),

@@ -33,6 +33,8 @@ pub(crate) enum Report {
     Compact(GroupId),
     /// The catalog's entry for the group.
     Placement(Placement),
+    /// The host no longer waits for the catalog, and has sent what it knows of the group.
+    Admitted,
     /// The disk space for the log has changed.
     Space(Space),
     /// The host has told an inquirer that this replica lacks disk space.

@@ -63,6 +63,7 @@ use observer::{Observer, Trigger};
 use pace::Lag;
 use repair::Repairing;
 use replies::{Readers, Replies};
+use requests::HeldRequests;
 pub(crate) use root::Root;
 pub(crate) use seat::Seat;
 pub(crate) use slice::Slice;
@@ -93,6 +94,7 @@ pub(crate) struct Driver<S: StateMachine> {
     node: Node,
     machine: MachineHost<S>,
     replies: Replies<S>,
+    held: HeldRequests<S>,
     attachment: Attachment,
     began: Instant,
     heartbeat: Nanos,
@@ -149,6 +151,7 @@ impl<S: StateMachine> Driver<S> {
         let mut driver = Box::new(Driver {
             machine: MachineHost::new(machine, config, shared.clone()),
             replies: Replies::new(shared.metrics.clone()),
+            held: HeldRequests(Vec::new()),
             local: LocalState::new(config),
             members,
             observer: Observer::new(config, committed),
@@ -376,6 +379,11 @@ impl<S: StateMachine> Driver<S> {
                 }
             }
             Done::Report(Report::RecheckSpace) => self.node.recheck_space(now),
+            Done::Report(Report::Admitted) => {
+                if let Some(seat) = self.attachment.seat_mut() {
+                    seat.is_admitted = true;
+                }
+            }
             Done::Permit(stream, permit) => self.machine.permitted(stream, permit),
             Done::Report(Report::Space(space)) => {
                 self.local.set_space(space);

@@ -11,17 +11,35 @@ use crate::error::{ChangeError, ChangeRefusal, ProposeError, Reason};
 use crate::group::events::TransferReason;
 use crate::group::inbox::{ChangeReply, ReadFn, Request};
 
+/// The requests to one of many groups that wait until its host admits it.
+pub(super) struct HeldRequests<S: StateMachine>(pub(super) Vec<Request<S>>);
+
+impl<S: StateMachine> Drop for HeldRequests<S> {
+    fn drop(&mut self) {
+        self.0
+            .drain(..)
+            .for_each(|request| request.refuse(Reason::Stopped));
+    }
+}
+
 impl<S: StateMachine> Driver<S> {
     /// Steps all requests. Returns the local reads, which do not need the node.
-    pub(super) fn take_requests(&mut self, now: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
+    pub(super) fn take_requests(&mut self, now: Nanos, mut requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
         let deadline = now.saturating_add(self.timeout);
         let ahead = self.unapplied();
         let (mut reads, mut confirmations, mut local) = (Vec::new(), Vec::new(), Vec::new());
+        let seat = self.attachment.seat();
+        let is_superseded = seat.is_some_and(|seat| seat.hosted.superseded_by(&self.node).is_some());
+        let must_wait = seat.is_some_and(|seat| !seat.is_admitted) && !is_superseded;
+        if !must_wait && !self.held.0.is_empty() {
+            requests.splice(..0, std::mem::take(&mut self.held.0));
+        }
         for request in requests {
             match request {
-                Request::Propose { .. } | Request::Read(_) | Request::Confirm(..)
-                    if self.shared.is_superseded() =>
-                {
+                Request::Propose { .. } | Request::Read(_) | Request::Confirm(..) if must_wait => {
+                    self.held.0.push(request)
+                }
+                Request::Propose { .. } | Request::Read(_) | Request::Confirm(..) if is_superseded => {
                     request.refuse(Reason::Stopped)
                 }
                 Request::Propose {

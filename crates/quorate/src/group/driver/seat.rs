@@ -32,6 +32,8 @@ pub(crate) struct Seat {
     commits: Commits,
     /// The last term in which this replica has given up its leadership of its own accord.
     yielded: Option<Term>,
+    /// Until then its requests wait, since a recovery may have abandoned it while its host was down.
+    pub(super) is_admitted: bool,
     /// Called when a new replica has the group's state.
     pub on_joined: Option<Box<dyn FnOnce() + Send + Sync>>,
 }
@@ -53,6 +55,7 @@ impl Seat {
             standing,
             commits: Commits::default(),
             yielded: None,
+            is_admitted: false,
             on_joined: None,
         }
     }
