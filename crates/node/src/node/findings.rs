@@ -37,6 +37,14 @@ impl Node {
         hashes.limit_doubt(now, standing, || self.can_repair())
     }
 
+    /// Whether a quorum has had this member's hash, since the last peer began to differ.
+    #[doc(hidden)]
+    pub fn is_confirmed_by(&self, hashes: &StateHashes) -> bool {
+        let since = hashes.differing().values().copied().max().unwrap_or(Index::ZERO);
+        let comparison = hashes.comparison(self.raft.config(), self.raft.id(), since);
+        comparison.finding(&self.repairs.sources) == Finding::Confirmed
+    }
+
     /// Confirms this member's copied state if the [sampled hashes](crate::divergence) allow that.
     pub fn confirm_copy_by(&mut self, hashes: &StateHashes) {
         let Some(tracker) = &self.history else { return };

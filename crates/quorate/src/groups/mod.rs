@@ -16,6 +16,7 @@
 pub(crate) mod budget;
 pub(crate) mod catalog;
 pub(crate) mod diagnosis;
+pub(crate) mod dispute;
 mod drain;
 pub(crate) mod error;
 pub(crate) mod events;

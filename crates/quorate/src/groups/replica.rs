@@ -13,6 +13,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
 use super::catalog::SharedCatalog;
+use super::dispute;
 use super::events::GroupEvent;
 use super::files::{Files, ReplicaDisk};
 use super::recovery::Restores;
@@ -83,6 +84,7 @@ struct Opened<S> {
     node: Node,
     machine: S,
     first: Vec<MachineOp>,
+    is_disputed: bool,
 }
 
 /// What remains of a replica after its driver has ended.
@@ -260,7 +262,7 @@ impl<S: StateMachine> Host<S> {
         let can_replay = self.tuning.repair_limit.count > 0
             && !boot.has_other_voter(label.id())
             && boot.base() == Index::ZERO;
-        let machine = match self.open_machine(group, label, &mut boot, &disk) {
+        let mut machine = match self.open_machine(group, label, &mut boot, &disk) {
             Err(OpenError {
                 damage: Some(damage), ..
             }) if can_replay && damage.kind() != DamageKind::Diverged => {
@@ -277,11 +279,20 @@ impl<S: StateMachine> Host<S> {
             }
             opened => opened?,
         };
+        let is_disputed = dispute::resume(&*disk, &mut machine).map_err(|error| OpenError {
+            fatal: Fatal::Machine(format!("cannot keep its disputed state: {error}")),
+            damage: None,
+        })?;
         let mut defaults = Hosted::node_config(label.id(), nonce, nonce);
         defaults.lag_bytes = self.tuning.log_budget / BACKLOG_FRACTION;
         let config = node_config(&self.config, self.tuning, defaults);
         let (node, first) = boot.finish(config, label.initial(), machine.applied(), machine.durable())?;
-        Ok(Box::new(Opened { node, machine, first }))
+        Ok(Box::new(Opened {
+            node,
+            machine,
+            first,
+            is_disputed,
+        }))
     }
 
     /// Also tells `boot` whether the machine needs a repair.
@@ -328,6 +339,7 @@ impl<S: StateMachine> Host<S> {
             mut node,
             machine,
             first,
+            is_disputed,
         } = *opened;
         let hosting = Hosting {
             share: self.router.budget.share(),
@@ -349,6 +361,7 @@ impl<S: StateMachine> Host<S> {
             .group(group, reports, lane.clone(), Staging::new(disk.clone()));
         let (guard, machine_gone) = DirectoryGuard::new(self.guard.clone());
         let mut seat = Seat::new(group, &mut node, self.router.clone(), log.clone());
+        seat.is_disputed = is_disputed;
         let (slots, router, handle) = (
             self.slots.clone(),
             self.router.clone(),

@@ -16,6 +16,7 @@ use tokio::time::Instant;
 use crate::data_dir::lock::DirLock;
 use crate::data_dir::replace::{StateDisk, flush};
 use crate::error::Fatal;
+use crate::groups::dispute;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
 use crate::host::work::catch_task_panic;
@@ -39,6 +40,8 @@ pub(crate) enum FlushOp<S> {
     History(HistoryFile, Disposal),
     /// Saves the record of repairs.
     Ledger(Ledger),
+    /// Records whether the state of one of many groups is disputed.
+    Dispute(bool),
 }
 
 /// The result of an operation.
@@ -64,6 +67,7 @@ pub(crate) enum Flushed<S> {
     Retired(io::Result<()>),
     Ledger(io::Result<()>),
     History(io::Result<()>),
+    Dispute(io::Result<()>),
     Failed(Fatal),
 }
 
@@ -162,7 +166,11 @@ async fn carry_out<S: StateMachine>(
                 Err(error) => return not_restored(machine, at, &error),
             };
             let restore = staging::restore(disk, waiting, |staged| match (&states, disposal) {
-                (None, Disposal::Keep) => restore_and_keep(&mut *machine, at, staged),
+                (None, Disposal::Keep) => {
+                    // The dispute may have begun in this turn, or on a full disk.
+                    dispute::record(disk, true)?;
+                    restore_and_keep(&mut *machine, at, staged)
+                }
                 _ => machine.restore(at, staged),
             });
             match restore.await {
@@ -179,6 +187,7 @@ async fn carry_out<S: StateMachine>(
             let settled = states.map_or(Ok(()), |it| it.settle(disposal));
             Flushed::History(file.save(disk).and(settled))
         }
+        FlushOp::Dispute(is_disputed) => Flushed::Dispute(dispute::record(disk, is_disputed)),
         FlushOp::Ledger(ledger) => {
             let is_unreadable = ledger
                 .damage()

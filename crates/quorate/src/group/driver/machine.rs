@@ -409,6 +409,10 @@ impl<S: StateMachine> MachineHost<S> {
         self.flusher.put(FlushOp::Ledger(ledger));
     }
 
+    pub(crate) fn save_dispute(&self, is_disputed: bool) {
+        self.flusher.put(FlushOp::Dispute(is_disputed));
+    }
+
     pub(crate) fn save_history(&self, file: HistoryFile, disposal: Disposal) {
         self.flusher.put(FlushOp::History(file, disposal));
     }

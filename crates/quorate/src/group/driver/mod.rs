@@ -414,6 +414,9 @@ impl<S: StateMachine> Driver<S> {
                 self.node.step_repair(now, RepairEvent::Digest(stream, digest));
             }
             Done::Flushed(Flushed::History(result)) => self.history_saved(now, result),
+            Done::Flushed(Flushed::Dispute(result)) => {
+                result.unwrap_or_else(|error| tracing::warn!(%error, "cannot record a dispute of the state"));
+            }
             Done::Flushed(Flushed::Retired(result)) => self.copy_retired(result),
             Done::Flushed(Flushed::Ledger(result)) => self.ledger_saved(now, result)?,
             Done::Flushed(Flushed::Rebuilt { machine, at, outcome }) => {
@@ -431,6 +434,7 @@ impl<S: StateMachine> Driver<S> {
                     )));
                 }
                 self.machine.restored(machine, at, &mut events);
+                self.set_disputed(false);
                 self.publish(self.node.raft().term(), EventKind::SnapshotInstalled(at));
                 self.node.set_log_retention(self.machine.retention());
             }

@@ -34,6 +34,8 @@ pub(crate) struct Seat {
     yielded: Option<Term>,
     /// Until then its requests wait, since a recovery may have abandoned it while its host was down.
     pub(super) is_admitted: bool,
+    /// See [`dispute`](crate::groups::dispute).
+    pub is_disputed: bool,
     /// Called when a new replica has the group's state.
     pub on_joined: Option<Box<dyn FnOnce() + Send + Sync>>,
 }
@@ -56,6 +58,7 @@ impl Seat {
             commits: Commits::default(),
             yielded: None,
             is_admitted: false,
+            is_disputed: false,
             on_joined: None,
         }
     }
@@ -121,6 +124,30 @@ impl<S: StateMachine> Driver<S> {
         // chooses the groups that should write one.
         if std::mem::replace(&mut self.local.space, space) != space {
             self.node.step(now, Event::Space(space));
+        }
+    }
+
+    /// Begins or ends a dispute according to the hashes.
+    pub(super) fn update_dispute(&mut self) {
+        let Some(seat) = self.attachment.seat() else {
+            return;
+        };
+        let config = self.node.raft().config();
+        if seat.is_disputed || self.hashes.differing().keys().any(|id| config.is_member(*id)) {
+            self.set_disputed(!self.node.is_confirmed_by(&self.hashes));
+        }
+    }
+
+    pub(super) fn set_disputed(&mut self, is_disputed: bool) {
+        if let Some(seat) = self.attachment.seat_mut()
+            && std::mem::replace(&mut seat.is_disputed, is_disputed) != is_disputed
+        {
+            self.machine.save_dispute(is_disputed);
+            if is_disputed {
+                // A snapshot replaces the log first. A crash after that would lose a state that is only in memory.
+                self.machine.checkpoint(None);
+                self.again = true;
+            }
         }
     }
 

@@ -152,6 +152,7 @@ impl<S: StateMachine> Driver<S> {
 
     /// If this member's state cannot be that of a majority, repairs it, or fails if there is no majority either.
     pub(super) fn check_agreement(&mut self, now: Nanos) -> Result<(), Fatal> {
+        self.update_dispute();
         let standing = self.node.judge_samples(now, &mut self.hashes);
         if matches!(standing, Standing::Plausible | Standing::InDoubt) {
             let is_in_doubt = standing == Standing::InDoubt;
