@@ -16,9 +16,10 @@ use crate::world::{Port, Process, Volume, World, lock};
 pub const DATA: &str = "/data";
 pub const HOSTS: u64 = 5;
 
-/// The numbers of the applied writes, in order.
-#[derive(Default)]
-pub struct List(pub Vec<u32>);
+/// The numbers of the applied writes, in order, and its host's [`surplus`](Host::surplus).
+pub struct List(pub Vec<u32>, Surplus);
+
+type Surplus = Arc<Mutex<Option<Vec<u32>>>>;
 
 impl State for List {
     type Output = ();
@@ -26,6 +27,13 @@ impl State for List {
     fn apply(&mut self, _at: LogId, command: &Bytes) {
         self.0
             .push(marker::parse(command).expect("each command is a marker"));
+        if let Some(surplus) = &mut *lock(&self.1) {
+            self.0.append(surplus);
+        }
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        lock(&self.1).is_some().then_some(self.0.len() as u64)
     }
 
     fn save(&self) -> Vec<u8> {
@@ -55,6 +63,8 @@ pub struct Host<'a> {
     pub opened: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Replaces the default from the next start on.
     pub log_budget: Cell<Option<u64>>,
+    /// What the next write also appends on this host, so that its state diverges. With `None`, states have no hash.
+    pub surplus: Surplus,
     current: RefCell<Option<Started>>,
 }
 
@@ -78,6 +88,7 @@ impl<'a> Host<'a> {
             is_lost: Cell::new(false),
             opened: Arc::default(),
             log_budget: Cell::default(),
+            surplus: Arc::default(),
             current: RefCell::default(),
         }
     }
@@ -125,9 +136,10 @@ impl<'a> Host<'a> {
             started.groups.clone(),
             self.opened.clone(),
         );
+        let surplus = self.surplus.clone();
         let open = move |group, disk| {
             lock(&opened).insert(group);
-            Checkpointed::open(disk, List::default())
+            Checkpointed::open(disk, List(Vec::new(), surplus.clone()))
         };
         drop(started.process.run(async move {
             let ended = match builder.start_groups(open).await {

@@ -1,5 +1,8 @@
 //! Runs with exact schedules, for states that the pairs of events reach too rarely for a short campaign.
 
+mod abandoned;
+mod disputes;
+mod full_disk;
 mod overload;
 mod rollback;
 
@@ -10,9 +13,20 @@ use tokio::time::sleep;
 
 use super::events::Past;
 use super::fleet::{AIMED, Fleet};
+use super::host::Host;
 use super::{Event, SETTLING, Target, create_groups};
 use crate::Excuse;
 use crate::world::{Countdown, World};
+
+/// Starts all hosts, and creates one group on the first `size` of them.
+async fn create_group(fleet: &Fleet<'_>, size: u64) {
+    fleet.hosts.iter().for_each(Host::start);
+    sleep(Duration::from_secs(3)).await;
+    let hosts = Vec::from_iter((1..=size).map(NodeId));
+    let created = fleet.hosts[0].call(SETTLING, async |groups| groups.create(AIMED, hosts).await);
+    created.await.unwrap().unwrap();
+    assert!(fleet.becomes_healthy(AIMED, SETTLING).await);
+}
 
 #[test]
 fn a_recovery_prefers_a_newer_term_to_a_longer_log() {
