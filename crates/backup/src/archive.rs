@@ -1,20 +1,18 @@
 //! Continuous backups in a directory or an object store. `quorate-archive` has the format and makes the
 //! decisions; this module gives it I/O.
 //!
-//! `objects` is the store, `s3` and `http` configure an object store, and `transfer` moves snapshots.
+//! `objects` is the store, and `transfer` moves snapshots.
 //! `encrypted` applies the keys.
 //! `keeper` runs the writer on the leader, `member` connects it to the node and `peers` to the other members'
 //! logs. `state` is what it shares with the rest of the server. `restore` and `status` read an archive.
 
 mod encrypted;
-mod http;
 mod keeper;
 mod member;
 mod objects;
 mod partial;
 mod peers;
 mod restore;
-pub(crate) mod s3;
 mod state;
 mod status;
 mod transfer;

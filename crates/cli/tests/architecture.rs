@@ -121,6 +121,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-kv",
             "quorate-proto",
             "quorate-replica",
+            "quorate-witness",
         ],
     ),
     (
@@ -160,6 +161,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("quorate-client", &["quorate", "quorate-admin", "quorate-proto"]),
+    ("quorate-witness", &["quorate", "quorate-client", "quorate-proto"]),
     ("quorate-load", &["quorate", "quorate-client", "quorate-proto"]),
     (
         "quorate-sim",

@@ -15,12 +15,13 @@ use object_store::path::{Path, PathPart};
 use object_store::{ObjectStore, ObjectStoreExt};
 use quorate::DirDisk;
 use quorate_archive::{Cipher, Error, Extent, Object, Store};
+use quorate_witness::s3;
 use thiserror::Error;
 use tokio::sync::OnceCell;
 
 use super::encrypted::Encryption;
+use super::partial;
 use super::status::redact;
-use super::{partial, s3};
 use crate::encryption::Keys;
 
 /// Why an archive cannot be used.

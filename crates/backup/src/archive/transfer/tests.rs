@@ -15,11 +15,11 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use quorate_archive::Store;
+use quorate_witness::s3;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 
 use super::super::objects::Objects;
-use super::super::s3::tests::client;
 use super::*;
 
 type Reply = Response<UnsyncBoxBody<Bytes, Infallible>>;
@@ -277,4 +277,18 @@ fn parts_grow_with_the_snapshot() {
             "{database}"
         );
     }
+}
+
+/// A client with dummy credentials. `variables` must not remove the loopback endpoint.
+fn client(endpoint: &str, variables: &[(&str, &str)]) -> Result<s3::Bucket, s3::SettingError> {
+    let usual = [
+        ("AWS_ACCESS_KEY_ID", "dummy"),
+        ("AWS_SECRET_ACCESS_KEY", "dummy"),
+        ("AWS_ENDPOINT", endpoint),
+    ];
+    let all = usual
+        .iter()
+        .chain(variables)
+        .map(|(name, value)| (name.to_string(), value.to_string()));
+    s3::open("bucket", &all.collect::<Vec<_>>())
 }

@@ -1,6 +1,8 @@
 //! Configures an S3 client from the `AWS_*` variables. The client puts their values into URLs and headers
 //! only when it sends a request, and panics on invalid ones, so they are checked here first.
 
+mod http;
+
 use std::path::PathBuf;
 
 use hyper::Uri;
@@ -10,13 +12,13 @@ use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
 use reqwest::tls::Certificate;
 use thiserror::Error;
 
-use super::http::Connector;
+use self::http::Connector;
 
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
 /// An invalid setting. Messages never repeat a credential.
 #[derive(Debug, Error)]
-pub(crate) enum SettingError {
+pub enum SettingError {
     #[error("{0:?} is not a valid bucket name")]
     Bucket(String),
     #[error("{name}={value:?} is not a URL that begins with http:// or https://")]
@@ -34,7 +36,7 @@ pub(crate) enum SettingError {
 }
 
 /// The `AWS_*` variables. Empty ones count as unset.
-pub(crate) fn environment() -> Vec<(String, String)> {
+pub fn environment() -> Vec<(String, String)> {
     let all = std::env::vars_os()
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)));
     all.filter(|(name, value)| name.starts_with("AWS_") && !value.is_empty())
@@ -43,13 +45,13 @@ pub(crate) fn environment() -> Vec<(String, String)> {
 
 /// The clients of a bucket.
 #[derive(Debug)]
-pub(super) struct Bucket {
+pub struct Bucket {
     pub client: AmazonS3,
     /// Deletes with one request per object, for stores without `DeleteObjects`.
     pub single_deletes: AmazonS3,
 }
 
-pub(super) fn open(bucket: &str, variables: &[(String, String)]) -> Result<Bucket, SettingError> {
+pub fn open(bucket: &str, variables: &[(String, String)]) -> Result<Bucket, SettingError> {
     let builder = configure(bucket, variables)?;
     Ok(Bucket {
         single_deletes: builder.clone().with_disable_bulk_delete(true).build()?,
@@ -143,11 +145,11 @@ fn read_bundle(path: PathBuf) -> Result<Vec<Certificate>, SettingError> {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+mod tests {
     use super::*;
 
     /// A client with dummy credentials. `variables` must not remove the loopback endpoint.
-    pub fn client(endpoint: &str, variables: &[(&str, &str)]) -> Result<Bucket, SettingError> {
+    fn client(endpoint: &str, variables: &[(&str, &str)]) -> Result<Bucket, SettingError> {
         let usual = [
             ("AWS_ACCESS_KEY_ID", "dummy"),
             ("AWS_SECRET_ACCESS_KEY", "dummy"),
