@@ -85,6 +85,33 @@ pub enum Problem {
     /// This process may be a copy of the member.
     #[error("it does not run at its registered peer address, so it may be a copy")]
     Unregistered,
+    /// The store has replaced a record that did not exist. This verdict is stored at the given location.
+    #[error(
+        "the store accepts a conditional write (If-Match) to a missing key, so both halves of the cluster could win; \
+         use another store, or upgrade it and delete {0}"
+    )]
+    MatchesMissing(String),
+    /// The store has accepted two concurrent writes with the same condition. This verdict is stored at the given location.
+    #[error(
+        "the store's conditional writes are not atomic, so both halves of the cluster could win; use another store, or \
+         upgrade it and delete {0}"
+    )]
+    NotAtomic(String),
+    /// The location leads to this cluster, so the record is unavailable whenever it is needed.
+    #[error("a cluster cannot be its own witness")]
+    OwnCluster,
+}
+
+impl Problem {
+    /// Whether the store has proved unfit for a witness, so that another attempt would not help.
+    #[doc(hidden)]
+    pub fn is_unsafe_store(&self) -> bool {
+        use Problem::{MatchesMissing, NotAtomic, OwnCluster, Unconditional};
+        matches!(
+            self,
+            Unconditional | MatchesMissing(_) | NotAtomic(_) | OwnCluster
+        )
+    }
 }
 
 /// What a member knows about its cluster's witness.
