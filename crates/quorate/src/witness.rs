@@ -2,6 +2,8 @@
 //! [`WitnessStore`]. This file has the public types and the requests to the store; `quorate_node` decides when to
 //! make them.
 
+mod probe;
+
 use std::fmt;
 use std::future::Future;
 use std::io;
@@ -21,10 +23,11 @@ use tokio::sync::{oneshot, watch};
 use crate::error::{ChangeError, ChangeRefusal, Reason};
 use crate::group::handle::Handle;
 use crate::group::inbox::Request;
-use crate::opened::random;
 
 /// A request may take this long, or three election timeouts if that is longer.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a member waits for the history ID. The leader repeats a lost announcement within this time.
+const HISTORY_TIMEOUT: Duration = Duration::from_secs(15);
 /// A store's error is cut after this many characters.
 const MAX_ERROR: usize = 400;
 
@@ -34,6 +37,9 @@ pub type WitnessRequest<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>
 /// Where a witness's record is kept: any storage outside the cluster with compare-and-swap, which never loses or
 /// rolls back a write. A *location* names the record and is replicated, so it must not contain credentials. A
 /// *version* is any text that differs whenever the content does.
+///
+/// The tests of a store also use locations that extend the record's by a suffix. A store may ignore the location, or
+/// refuse those with [`io::ErrorKind::PermissionDenied`].
 pub trait WitnessStore: fmt::Debug + Send + Sync + 'static {
     /// The record's content and version, including every write that has completed. `None` if there is no record.
     fn read(&self, location: &str) -> WitnessRequest<Option<(Bytes, String)>>;
@@ -42,6 +48,18 @@ pub trait WitnessStore: fmt::Debug + Send + Sync + 'static {
     /// Returns the new version, or `None` if the condition was false. After an error the write may still take effect.
     fn write(&self, location: &str, expected: Option<&str>, content: Bytes)
     -> WitnessRequest<Option<String>>;
+
+    /// A well-formed version that no record has.
+    #[doc(hidden)]
+    fn unused_version(&self) -> &'static str {
+        "1987654321"
+    }
+
+    /// What `read` would find if the location led to this member's own cluster.
+    #[doc(hidden)]
+    fn read_own(&self, _location: &str) -> WitnessRequest<Option<Bytes>> {
+        Box::pin(async { Ok(None) })
+    }
 }
 
 /// Why a witness was not added or removed.
@@ -73,6 +91,7 @@ pub(crate) struct WitnessState {
 }
 
 /// The record at one location.
+#[derive(Clone)]
 pub(crate) struct Place {
     store: Option<Arc<dyn WitnessStore>>,
     location: String,
@@ -96,64 +115,47 @@ impl Place {
         }
     }
 
-    async fn ask<T>(
-        &self,
-        send: impl FnOnce(&dyn WitnessStore) -> WitnessRequest<T>,
-    ) -> Result<T, WitnessProblem> {
-        let why = match &self.store {
-            None => "this member has no witness store".to_owned(),
-            Some(store) => match tokio::time::timeout(self.timeout, send(&**store)).await {
-                Ok(Ok(answer)) => return Ok(answer),
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => format!("no response within {:?}", self.timeout),
-            },
-        };
-        // The text may come from another server, and goes to logs and terminals.
-        let printable = |c: char| if c.is_control() { ' ' } else { c };
-        Err(WitnessProblem::Unreachable(
-            why.chars().take(MAX_ERROR).map(printable).collect(),
-        ))
+    fn store(&self) -> io::Result<&dyn WitnessStore> {
+        let store = self.store.as_deref();
+        store.ok_or_else(|| io::Error::other("this member has no witness store"))
+    }
+
+    async fn send<T>(&self, request: impl FnOnce(&dyn WitnessStore) -> WitnessRequest<T>) -> io::Result<T> {
+        let answer = tokio::time::timeout(self.timeout, request(self.store()?)).await;
+        answer.map_err(|_| {
+            let why = format!("no response within {:?}", self.timeout);
+            io::Error::new(io::ErrorKind::TimedOut, why)
+        })?
+    }
+
+    /// The inner `None` stands for content that is not a record.
+    async fn try_read(&self) -> io::Result<Option<(Option<Stored>, String)>> {
+        let found = self.send(|store| store.read(&self.location)).await?;
+        Ok(found.map(|(content, version)| (Stored::decode(&content), version)))
+    }
+
+    async fn try_write(&self, expected: Option<&str>, stored: &Stored) -> io::Result<Option<String>> {
+        let content = Bytes::from(stored.to_string());
+        self.send(|store| store.write(&self.location, expected, content))
+            .await
     }
 
     async fn read(&self) -> Reply {
-        let found = self.ask(|store| store.read(&self.location)).await?;
-        let (content, version) = found.ok_or(WitnessProblem::Missing)?;
-        Ok((Stored::decode(&content).ok_or(WitnessProblem::Foreign)?, version))
+        let found = self.try_read().await.map_err(unreachable)?;
+        let (stored, version) = found.ok_or(WitnessProblem::Missing)?;
+        Ok((stored.ok_or(WitnessProblem::Foreign)?, version))
     }
 
     async fn write(&self, expected: Option<&str>, stored: Stored) -> Reply {
-        let content = Bytes::from(stored.to_string());
-        let version = self
-            .ask(|store| store.write(&self.location, expected, content))
-            .await?;
+        let version = self.try_write(expected, &stored).await.map_err(unreachable)?;
         Ok((stored, version.ok_or(WitnessProblem::Conflict)?))
     }
+}
 
-    /// Writes a record with a new identity. It replaces nothing but an earlier record of this cluster.
-    async fn create(&self, history: u64) -> Reply {
-        let replaced = match self.read().await {
-            Ok((found, version)) if found.history == history => Some(version),
-            Ok(_) => return Err(WitnessProblem::Foreign),
-            Err(WitnessProblem::Missing) => None,
-            Err(problem) => return Err(problem),
-        };
-        let id = random().map_err(|error| WitnessProblem::Unreachable(error.to_string()))?;
-        let (first, outdated) = self.write(replaced.as_deref(), Stored::new(history, id)).await?;
-        let next = |nonce| first.followed_by(first.record.clone(), nonce);
-        let created = self.write(Some(&outdated), next(1)).await?;
-        for expected in [Some(&*outdated), None] {
-            match self.write(expected, next(2)).await {
-                Err(WitnessProblem::Conflict) => {}
-                Ok(_) => return Err(WitnessProblem::Unconditional),
-                Err(problem) => return Err(problem),
-            }
-        }
-        // A cache in front of the store would make members take the record for missing or rolled back.
-        match self.read().await? {
-            found if found.0 == created.0 => Ok(found),
-            _ => Err(WitnessProblem::RolledBack),
-        }
-    }
+fn unreachable(error: io::Error) -> WitnessProblem {
+    // The text may come from another server, and goes to logs and terminals.
+    let printable = |c: char| if c.is_control() { ' ' } else { c };
+    WitnessProblem::Unreachable(error.to_string().chars().take(MAX_ERROR).map(printable).collect())
 }
 
 impl<S: StateMachine> Handle<S> {
@@ -167,14 +169,16 @@ impl<S: StateMachine> Handle<S> {
         if let Some(witness) = self.current_witness().await? {
             return Err(WitnessError::Exists(witness.location));
         }
-        let history = self.repair_status().history.id;
-        let history = history.filter(|_| self.feature_level() >= WITNESS_LEVEL);
+        if self.feature_level() < WITNESS_LEVEL {
+            return Err(WitnessError::NotFinalized);
+        }
+        let history = self.wait_for_history().await?;
         let place = Place::new(
             &self.shared().witness,
             location.to_owned(),
             self.shared().election,
         );
-        let (created, _) = place.create(history.ok_or(WitnessError::NotFinalized)?).await?;
+        let (created, _) = place.create(history).await?;
         let id = Some(created.record.id);
         self.change_witness(Some(Witness { location, id })).await
     }
@@ -214,6 +218,14 @@ impl<S: StateMachine> Handle<S> {
         let caught_up = self.catch_up().await;
         caught_up.map_err(|error| ChangeError::NotDone(ChangeRefusal::Request(error.0)))?;
         Ok(self.witness())
+    }
+
+    /// The leader chooses the history ID up to a second after the upgrade is finalized.
+    async fn wait_for_history(&self) -> Result<u64, ChangeError> {
+        let mut status = self.watch_repair();
+        let known = tokio::time::timeout(HISTORY_TIMEOUT, status.wait_for(|it| it.history.id.is_some()));
+        let id = known.await.ok().and_then(|status| status.ok()?.history.id);
+        id.ok_or(ChangeError::NotDone(ChangeRefusal::Request(Reason::Timeout)))
     }
 
     async fn change_witness(&self, witness: Option<Witness<'_>>) -> Result<(), WitnessError> {

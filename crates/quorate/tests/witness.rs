@@ -222,6 +222,21 @@ async fn nothing_is_written_before_the_upgrade_is_finalized() {
 }
 
 #[tokio::test]
+async fn a_witness_can_be_added_as_soon_as_the_upgrade_is_finalized() {
+    let mut site = Site::new(1, None);
+    site.features -= 1;
+    let member = site.start(1).await;
+    commit(&member.0, &add(1)).await;
+    stop(member).await;
+    site.features += 1;
+    let member = site.start(1).await;
+    commit(&member.0, &add(1)).await;
+    member.0.finalize_upgrade().await.unwrap();
+    assert_eq!(member.0.add_witness("here").await, Ok(()));
+    stop(member).await;
+}
+
+#[tokio::test]
 async fn each_condition_is_announced_once_and_a_restart_is_no_news() {
     let site = Site::new(1, Some("here"));
     site.store.lock().fault = Some(Fault::Fails("refused"));
