@@ -25,6 +25,7 @@ mod sockets;
 mod supervised;
 mod tls;
 mod waiting;
+mod witness;
 mod zookeeper;
 
 pub use config::{

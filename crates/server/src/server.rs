@@ -10,7 +10,6 @@ use futures_util::future::BoxFuture;
 use quorate::{Executor, Fatal, Handle, StartError};
 use quorate_backup::NodeConfigSource;
 use quorate_backup::archive::Backup;
-use quorate_backup::witness;
 use quorate_consul::NetworkProber;
 use quorate_etcd::Frontend;
 use quorate_replica::supervise::{first_panic, supervise};
@@ -196,7 +195,8 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     options.repair = extra.repair;
     (options.shrink, options.disk) = (extra.shrink, extra.disk.clone());
     options.initial_witness = extra.initial_witness.clone();
-    options.witness_store = Some(Arc::new(witness::Stores::new(extra.witness_credentials.clone())));
+    let (stores, started) = crate::witness::stores(extra.witness_credentials.clone());
+    options.witness_store = Some(stores);
     if max_probes > 0 {
         let runtime = runtimes.add("quorate-checks").map_err(no_threads)?;
         options.prober = Some(Arc::new(NetworkProber::new(
@@ -208,6 +208,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     options.archiver = backup.as_ref().map(Backup::archiver);
     options.watch_runtime = Some(clients_on.clone());
     let (replica, mut running) = Replica::start(node, options).await?;
+    started.send_replace(Arc::downgrade(&replica));
     if let Some(backup) = &backup {
         running.spawn(backup.clone().run(replica.clone()));
     }

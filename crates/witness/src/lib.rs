@@ -12,7 +12,9 @@
 //! }
 //! ```
 
+mod key;
 mod location;
+mod object;
 // Backups use these two as well.
 #[doc(hidden)]
 pub mod redact;
@@ -24,25 +26,17 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use object_store::aws::AmazonS3;
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, PutMode, UpdateVersion};
 use quorate::tls::TlsOptions;
 use quorate::{WitnessRequest, WitnessStore};
-use quorate_client::{Call, Cluster, Dialer, Login, Options};
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
-use quorate_proto::etcdserverpb::kv_client::KvClient;
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{Compare, PutRequest, RangeRequest, RequestOp, TxnRequest};
+use quorate_client::{Cluster, Dialer, Login, Options};
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 
+use crate::object::Bucket;
 use crate::redact::redact;
 pub use location::{Location, LocationError};
 
-/// A larger object is no record, and is not downloaded.
-const MAX_RECORD: u64 = 4096;
 /// The node gives up earlier, unless its election timeout is very long.
 const TIMEOUT: Duration = Duration::from_secs(150);
 
@@ -54,7 +48,13 @@ pub struct Credentials {
     pub tls: TlsOptions,
     /// A user and a password.
     pub login: Option<Arc<Login>>,
+    /// The only servers that this member connects to, as `http[s]://HOST:PORT`. If there are none, whoever may add a
+    /// witness chooses where the login is sent.
+    pub servers: Vec<String>,
 }
+
+/// A linearizable read of a key in this member's own cluster.
+type OwnKeys = Box<dyn Fn(String) -> WitnessRequest<Option<Bytes>> + Send + Sync>;
 
 /// The [`WitnessStore`] for every [`Location`].
 #[derive(Debug)]
@@ -66,8 +66,9 @@ pub struct Stores {
 
 struct Clients {
     credentials: Credentials,
+    own_keys: Option<OwnKeys>,
     /// The last bucket. Its client keeps connections and temporary credentials.
-    bucket: Mutex<Option<(String, AmazonS3)>>,
+    bucket: Mutex<Option<(String, Arc<Bucket>)>>,
 }
 
 impl std::fmt::Debug for Clients {
@@ -79,9 +80,19 @@ impl std::fmt::Debug for Clients {
 impl Stores {
     /// This opens no connection.
     pub fn new(credentials: Credentials) -> Stores {
+        Stores::with_own_keys(credentials, None)
+    }
+
+    /// For a member that serves etcd's API itself, and so could be mistaken for a store.
+    #[doc(hidden)]
+    pub fn with_own_keys(credentials: Credentials, own_keys: Option<OwnKeys>) -> Stores {
         let bucket = Mutex::default();
         Stores {
-            clients: Arc::new(Clients { credentials, bucket }),
+            clients: Arc::new(Clients {
+                credentials,
+                own_keys,
+                bucket,
+            }),
             thread: Mutex::default(),
         }
     }
@@ -106,7 +117,9 @@ impl Stores {
     where
         F: Future<Output = io::Result<T>> + Send + 'static,
     {
-        let location = location.parse().map_err(io::Error::other);
+        let location = location
+            .parse()
+            .map_err(|error| io::Error::new(io::ErrorKind::InvalidInput, error));
         let request = location.map(|location| request(self.clients.clone(), location));
         let runtime = self.runtime();
         Box::pin(async move {
@@ -118,7 +131,7 @@ impl Stores {
             let describe = |error: io::Error| {
                 redact(&error.to_string()).replace("--cacert", "--witness-trusted-ca-file")
             };
-            ended?.map_err(|error| io::Error::other(describe(error)))
+            ended?.map_err(|error| io::Error::new(error.kind(), describe(error)))
         })
     }
 }
@@ -127,10 +140,8 @@ impl WitnessStore for Stores {
     fn read(&self, location: &str) -> WitnessRequest<Option<(Bytes, String)>> {
         self.run(location, |clients, location| async move {
             match location {
-                Location::Object { bucket, path } => {
-                    read_object(&clients.bucket(&bucket)?, &path.into()).await
-                }
-                Location::Key { endpoint, key } => read_key(&clients.server(endpoint), key.into()).await,
+                Location::Object { bucket, path } => clients.bucket(&bucket)?.read(&path.into()).await,
+                Location::Key { endpoint, key } => key::read(&clients.server(endpoint)?, key.into()).await,
             }
         })
     }
@@ -145,28 +156,50 @@ impl WitnessStore for Stores {
         self.run(location, |clients, location| async move {
             match location {
                 Location::Object { bucket, path } => {
-                    write_object(&clients.bucket(&bucket)?, &path.into(), expected, content).await
+                    clients
+                        .bucket(&bucket)?
+                        .write(&path.into(), expected, content)
+                        .await
                 }
                 Location::Key { endpoint, key } => {
-                    write_key(&clients.server(endpoint), key.into(), expected, content).await
+                    key::write(&clients.server(endpoint)?, key.into(), expected, content).await
                 }
             }
         })
     }
+
+    fn unused_version(&self) -> &'static str {
+        "\"0123456789abcdef0123456789abcdef\""
+    }
+
+    fn read_own(&self, location: &str) -> WitnessRequest<Option<Bytes>> {
+        match (&self.clients.own_keys, location.parse()) {
+            (Some(read), Ok(Location::Key { key, .. })) => read(key),
+            _ => Box::pin(async { Ok(None) }),
+        }
+    }
 }
 
 impl Clients {
-    fn bucket(&self, name: &str) -> io::Result<AmazonS3> {
+    fn bucket(&self, name: &str) -> io::Result<Arc<Bucket>> {
         let mut last = self.bucket.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some((_, client)) = last.as_ref().filter(|(known, _)| known == name) {
             return Ok(client.clone());
         }
         let client = s3::open_without_retries(name, &s3::environment()).map_err(io::Error::other)?;
-        Ok(last.insert((name.to_owned(), client)).1.clone())
+        Ok(last
+            .insert((name.to_owned(), Arc::new(Bucket::new(client))))
+            .1
+            .clone())
     }
 
     /// Each request has a new connection, so none is found broken when it is needed, and renewed certificates apply.
-    fn server(&self, endpoint: String) -> Cluster {
+    fn server(&self, endpoint: String) -> io::Result<Cluster> {
+        let allowed = &self.credentials.servers;
+        if !allowed.is_empty() && !allowed.iter().any(|it| it.eq_ignore_ascii_case(&endpoint)) {
+            let why = format!("{endpoint} is not among this member's --witness-servers");
+            return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
+        }
         let options = Options {
             dialer: Dialer::new(self.credentials.tls.clone()),
             login: self.credentials.login.clone(),
@@ -175,95 +208,8 @@ impl Clients {
             keepalive: None,
             trace: None,
         };
-        Cluster::new(vec![endpoint], options)
+        Ok(Cluster::new(vec![endpoint], options))
     }
-}
-
-fn e_tag(tag: Option<String>) -> io::Result<String> {
-    tag.ok_or_else(|| io::Error::other("the object store has sent no ETag"))
-}
-
-async fn read_object(bucket: &AmazonS3, path: &Path) -> io::Result<Option<(Bytes, String)>> {
-    let object = match bucket.get(path).await {
-        Err(object_store::Error::NotFound { .. }) => return Ok(None),
-        object => object?,
-    };
-    let version = e_tag(object.meta.e_tag.clone())?;
-    let content = if object.meta.size > MAX_RECORD {
-        Bytes::new()
-    } else {
-        object.bytes().await?
-    };
-    Ok(Some((content, version)))
-}
-
-async fn write_object(
-    bucket: &AmazonS3,
-    path: &Path,
-    expected: Option<String>,
-    content: Bytes,
-) -> io::Result<Option<String>> {
-    let mode = match expected {
-        None => PutMode::Create,
-        e_tag => PutMode::Update(UpdateVersion { e_tag, version: None }),
-    };
-    match bucket.put_opts(path, content.into(), mode.into()).await {
-        Err(object_store::Error::Precondition { .. } | object_store::Error::AlreadyExists { .. }) => Ok(None),
-        written => e_tag(written?.e_tag).map(Some),
-    }
-}
-
-/// A key's version is its content. A revision would recur if the server were restored from a backup.
-fn version_of(content: &[u8]) -> String {
-    String::from_utf8_lossy(content).into_owned()
-}
-
-async fn read_key(server: &Cluster, key: Bytes) -> io::Result<Option<(Bytes, String)>> {
-    let request = &RangeRequest {
-        key,
-        ..RangeRequest::default()
-    };
-    let send = |connection| async move { KvClient::new(connection).range(request.clone()).await };
-    let response = server.call_at(&server.endpoints()[0], Call::Read, send).await;
-    let found = response.map_err(io::Error::other)?.into_inner().kvs.pop();
-    Ok(found.map(|kv| (kv.value.clone(), version_of(&kv.value))))
-}
-
-async fn write_key(
-    server: &Cluster,
-    key: Bytes,
-    expected: Option<String>,
-    value: Bytes,
-) -> io::Result<Option<String>> {
-    let version = version_of(&value);
-    let (target, expected) = match expected {
-        Some(content) => (CompareTarget::Value, TargetUnion::Value(content.into())),
-        None => (CompareTarget::Create, TargetUnion::CreateRevision(0)),
-    };
-    let request = &TxnRequest {
-        compare: vec![Compare {
-            result: CompareResult::Equal.into(),
-            target: target.into(),
-            key: key.clone(),
-            target_union: Some(expected),
-            ..Compare::default()
-        }],
-        success: vec![RequestOp {
-            request: Some(Request::RequestPut(PutRequest {
-                key,
-                value,
-                ..PutRequest::default()
-            })),
-        }],
-        failure: Vec::new(),
-    };
-    let send = |connection| async move { KvClient::new(connection).txn(request.clone()).await };
-    let response = server.call_at(&server.endpoints()[0], Call::Write, send).await;
-    Ok(response
-        .map_err(io::Error::other)?
-        .into_inner()
-        .succeeded
-        .then_some(version))
 }
 
 #[cfg(test)]

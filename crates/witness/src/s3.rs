@@ -13,6 +13,7 @@ use reqwest::tls::Certificate;
 use thiserror::Error;
 
 use self::http::Connector;
+pub(crate) use self::http::Refusal;
 
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 

@@ -2,12 +2,14 @@
 //! and not after a fixed time: a large transfer over a slow link may take hours.
 
 use std::error::Error as StdError;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
-use http_body_util::{BodyExt, StreamBody};
+use http_body_util::{BodyExt, Limited, StreamBody};
+use hyper::StatusCode;
 use hyper::header::CONTENT_LENGTH;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
@@ -25,6 +27,25 @@ const SLICE_BYTES: usize = 64 << 10;
 const BUFFERED_BYTES: usize = 4 << 20;
 /// Those bytes are given time to drain at this rate per second.
 const MIN_UPLOAD_RATE: usize = 64 << 10;
+/// A longer body is not an S3 error.
+const MAX_REFUSAL_BYTES: usize = 64 << 10;
+
+/// As an extension of a request, this receives the status and the body of a 4xx response. The errors of `object_store`
+/// have them only as text, and report a 404 to a conditional write as a false condition.
+#[derive(Clone, Default)]
+pub(crate) struct Refusal(Arc<OnceLock<(StatusCode, Bytes)>>);
+
+impl Refusal {
+    pub fn status(&self) -> Option<StatusCode> {
+        self.0.get().map(|(status, _)| *status)
+    }
+
+    /// Whether the store itself says that the object is missing. Any other 404 may come from a proxy.
+    pub fn is_no_such_key(&self) -> bool {
+        matches!(self.0.get(), Some((StatusCode::NOT_FOUND, body))
+            if String::from_utf8_lossy(body).contains("<Code>NoSuchKey</Code>"))
+    }
+}
 
 #[derive(Debug, Error)]
 enum Failure {
@@ -121,6 +142,7 @@ struct Service {
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let (parts, body) = request.into_parts();
+        let refusal = parts.extensions.get::<Refusal>().cloned();
         let length = body.content_length();
         let (progress, mut sent) = watch::channel(0);
         let mut request = self.client.request(parts.method, parts.uri.to_string());
@@ -149,10 +171,14 @@ impl HttpService for Service {
             let frame: Option<Frame<Bytes>> = frame.transpose().map_err(http_error)?;
             Ok::<_, HttpError>(frame.map(|frame| (frame, body)))
         });
-        Ok(HttpResponse::from_parts(
-            parts,
-            HttpResponseBody::new(StreamBody::new(frames.fuse())),
-        ))
+        let mut body = HttpResponseBody::new(StreamBody::new(frames.fuse()));
+        if let Some(refusal) = refusal.filter(|_| parts.status.is_client_error()) {
+            let whole = Limited::new(body, MAX_REFUSAL_BYTES).collect().await;
+            let bytes = whole.map(|it| it.to_bytes()).unwrap_or_default();
+            refusal.0.get_or_init(|| (parts.status, bytes.clone()));
+            body = bytes.into();
+        }
+        Ok(HttpResponse::from_parts(parts, body))
     }
 }
 
