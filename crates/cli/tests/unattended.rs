@@ -114,6 +114,47 @@ async fn sync_shrinks_only_to_members_that_have_a_quorum() {
     quorate_until_ok(&["put", "a", "b", "--endpoints", &cluster.servers[0].url()]).await;
 }
 
+#[tokio::test]
+async fn sync_counts_a_witness_that_stands_in_for_half_of_the_voters() {
+    let store = single("sync-witness-store", &[]).await;
+    let flag = format!("--initial-witness={}/record", store.url());
+    let mut cluster = Cluster::start("sync-witness", 4, &[&flag]).await;
+    let (all, endpoints) = (list(&cluster.servers), cluster.endpoints());
+    wait_for("the witness to be ready", async || {
+        let status = quorate(&["witness", "status", "--endpoints", &endpoints], None);
+        let is_ready = String::from_utf8_lossy(&status.stdout).contains("is ready");
+        let listed = members(&endpoints).await;
+        let are_published = cluster
+            .servers
+            .iter()
+            .all(|server| listed.contains(&server.url()));
+        (status.status.success() && is_ready && are_published).then_some(())
+    })
+    .await;
+    let leader = cluster.leader().await;
+    cluster.servers.swap(0, leader);
+    cluster.servers[2..].iter_mut().for_each(Server::kill);
+    let (first, url) = (&cluster.servers[0], cluster.servers[0].url());
+    quorate_until_ok(&["put", "a", "b", "--endpoints", &url]).await;
+
+    let mistaken = format!("{},other=http://127.0.0.1:{}", list([first]), free_port());
+    ends(
+        &sync(&mistaken, &url, &["--shrink-from", &all, "--timeout=1s"]),
+        3,
+        &[],
+    );
+    assert_eq!(members(&url).await.lines().count(), 1 + 4);
+
+    cluster.servers[1].explain("removed");
+    ends(
+        &sync(&list([first, &cluster.servers[2]]), &url, &["--timeout=60s"]),
+        0,
+        &[],
+    );
+    assert_eq!(members(&url).await.lines().count(), 1 + 2);
+    quorate_until_ok(&["put", "a", "c", "--endpoints", &url]).await;
+}
+
 #[test]
 fn sync_needs_no_cluster_if_nothing_shrinks_or_the_list_is_wrong() {
     let closed = format!("127.0.0.1:{}", free_port());

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use quorate_admin::witness::WitnessRequest;
 use quorate_client::ServerError;
 use quorate_proto::etcdserverpb::Member;
 use serde_json::json;
@@ -152,7 +153,9 @@ impl Job {
                 _ => idle.push(output::readable(entry.0.as_bytes())),
             }
         }
-        if voting <= idle.len() {
+        let is_half = voting > 0 && voting == idle.len() && kept.len() == self.desired.len();
+        let has_quorum = voting > idle.len() || (is_half && self.witness_completes_half(surplus).await);
+        if !has_quorum {
             return Ok(Outcome::Blocked(match &idle[..] {
                 [] => "the list has only learners".to_owned(),
                 idle => format!("the listed members have no quorum without {}", idle.join(", ")),
@@ -169,6 +172,23 @@ impl Job {
         membership::call_remove(&self.cluster, next.id).await?;
         self.say("removed", Some(next.id), &format!("Removed {}.", describe(next)));
         Ok(Outcome::Changed)
+    }
+
+    /// The leader counts the witness only once it stands in for the missing voters. Until then, only a single voter's
+    /// removal is left to the leader's judgment, since a series would end halfway.
+    async fn witness_completes_half(&self, surplus: &[&Member]) -> bool {
+        // Neither etcd nor an earlier version has this call.
+        let Ok(witness) = self
+            .cluster
+            .client()
+            .admin(&WitnessRequest::default(), &|_| ())
+            .await
+        else {
+            return false;
+        };
+        let is_ready = !witness.members.is_empty() && witness.members.iter().all(|view| view.ready);
+        let is_in_use = witness.members.iter().any(|view| !view.copies.is_empty());
+        is_ready && (is_in_use || surplus.iter().filter(|member| !member.is_learner).count() <= 1)
     }
 
     /// Whether the member answers, knows a leader and has a vote. A new one is listed as a voter before that.
