@@ -84,7 +84,8 @@ def values(release: Release) -> None:
     rendered = run("helm", "template", "other", CHART, "--values=-", stdin=json.dumps(OTHERS))
     created = release.kubectl("create", "--dry-run=server", "--warnings-as-errors", "--filename=-", "--output=json", stdin=rendered)
     for part in ('"--at=2000000017"', '"--bump-revision=1000000000"', '"memory": "256Mi"', '"secretRef"', '"fast"', '"ssd"', '"dedicated"',
-                 '"ETCD_INITIAL_WITNESS"', '"/witness-login"', '"/witness-tls/tls.key"', '"team"', "1000680000", '"rack"', '"NodePort"',
+                 '"ETCD_INITIAL_WITNESS"', '"ETCD_WITNESS_SERVERS"',
+                 '"/witness-login"', '"/witness-tls/tls.key"', '"team"', "1000680000", '"rack"', '"NodePort"',
                  '"NetworkPolicy"', '"inject"', '"mesh"', '"mirror.example/quorate:1.0"', '"mirror"'):
         require(part in created, f"{part} is missing from {created}")
     release.passed("the API server accepts the other values")

@@ -49,3 +49,4 @@ mod tls;
 mod ui;
 mod unattended;
 mod users;
+mod witness_stores;

@@ -11,6 +11,8 @@ witness:
   credentialsSecret: ""
   # For etcd's API: a Secret with the keys "username" and "password".
   loginSecret: ""
+  # Comma-separated URLs of the only servers that get this login. Default: that of `url`. List both to move the witness.
+  servers: ""
   # For https: a Secret with ca.crt, and with tls.crt and tls.key if clientCert is set.
   tlsSecret: ""
   clientCert: false

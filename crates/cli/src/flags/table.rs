@@ -202,6 +202,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Cluster, "auto-rejoin-limit", Uint, "3", "Maximum number of new IDs that --auto-rejoin gives this member in 24 hours."),
     as_etcd(Section::Cluster, "recover-from", Text, "", "NAME/CLUSTER_ID: after permanent loss of quorum, create a new cluster from member NAME, which the other members then rejoin. Writes missing from its log are lost. Set it on all members. Implies --auto-rejoin; has no other effect once the cluster ID has changed."),
     as_etcd(Section::Witness, "initial-witness", Text, "", "Witness to add if the cluster has never had one: s3://BUCKET/PATH (configured with the AWS_* variables), or http[s]://HOST:PORT/KEY on a server with etcd's API. With it, two or four members survive the loss of half."),
+    as_etcd(Section::Witness, "witness-servers", Text, "", "Comma-separated URLs of the only servers with etcd's API that this member may use as a witness. If unset, the login of --witness-user is sent to any URL that root adds."),
     as_etcd(Section::Witness, "witness-user", Text, "", "User name for a witness with etcd's API."),
     as_etcd(Section::Witness, "witness-password-file", Text, "", "File whose first line is the password of --witness-user."),
     as_etcd(Section::Witness, "witness-trusted-ca-file", Text, "", "CA certificates for verifying an https:// witness. If unset, the system's CAs are trusted."),

@@ -18,6 +18,14 @@ pub(super) fn initial(values: &Values) -> Result<Option<String>> {
     }
 }
 
+/// A key is ignored, so that the URL of the witness can be given.
+fn server(url: &str) -> Result<String> {
+    match format!("{}/key", url.trim()).parse() {
+        Ok(Location::Key { endpoint, .. }) => Ok(endpoint),
+        _ => wrong("--witness-servers: each URL must be http[s]://HOST:PORT".to_owned()),
+    }
+}
+
 pub(super) fn credentials(values: &Values) -> Result<Credentials> {
     let given = |flag: &str| Some(values.get(flag)).filter(|value| !value.is_empty());
     let pair = |one: &str, other: &str| match (given(one), given(other)) {
@@ -26,6 +34,9 @@ pub(super) fn credentials(values: &Values) -> Result<Credentials> {
         _ => wrong(format!("--{one} and --{other} must be set together")),
     };
     let mut credentials = Credentials::default();
+    if let Some(urls) = given("witness-servers") {
+        credentials.servers = urls.split(',').map(server).collect::<Result<_>>()?;
+    }
     credentials.tls.authorities = given("witness-trusted-ca-file").map(PathBuf::from);
     credentials.tls.client_identity =
         pair("witness-cert-file", "witness-key-file")?.map(|(cert, key)| (cert.into(), key.into()));

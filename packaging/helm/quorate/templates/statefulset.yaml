@@ -171,6 +171,10 @@ spec:
             {{- with $witness.url }}
             - {name: ETCD_INITIAL_WITNESS, value: {{ quote . }}}
             {{- end }}
+            {{- $witnessUrl := $witness.url | default "" }}
+            {{- if or $witness.servers (and $witness.loginSecret (hasPrefix "http" $witnessUrl)) }}
+            - {name: ETCD_WITNESS_SERVERS, value: {{ $witness.servers | default $witnessUrl | quote }}}
+            {{- end }}
             {{- with $witness.loginSecret }}
             - name: ETCD_WITNESS_USER
               valueFrom:
