@@ -96,6 +96,8 @@ pub(crate) struct Place {
     store: Option<Arc<dyn WitnessStore>>,
     location: String,
     timeout: Duration,
+    /// The cluster's removed IDs, which show whether one of its recoveries has retired a record.
+    pub removed: std::collections::BTreeSet<quorate_base::NodeId>,
 }
 
 impl Place {
@@ -104,6 +106,7 @@ impl Place {
             store: state.store.get().cloned(),
             location,
             timeout: TIMEOUT.max(3 * election),
+            removed: Default::default(),
         }
     }
 
@@ -146,7 +149,7 @@ impl Place {
         Ok((stored.ok_or(WitnessProblem::Foreign)?, version))
     }
 
-    async fn write(&self, expected: Option<&str>, stored: Stored) -> Reply {
+    pub(crate) async fn write(&self, expected: Option<&str>, stored: Stored) -> Reply {
         let version = self.try_write(expected, &stored).await.map_err(unreachable)?;
         Ok((stored, version.ok_or(WitnessProblem::Conflict)?))
     }
@@ -173,11 +176,12 @@ impl<S: StateMachine> Handle<S> {
             return Err(WitnessError::NotFinalized);
         }
         let history = self.wait_for_history().await?;
-        let place = Place::new(
+        let mut place = Place::new(
             &self.shared().witness,
             location.to_owned(),
             self.shared().election,
         );
+        place.removed.clone_from(&self.status().membership.removed);
         let (created, _) = place.create(history).await?;
         let id = Some(created.record.id);
         self.change_witness(Some(Witness { location, id })).await

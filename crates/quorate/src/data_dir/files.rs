@@ -71,6 +71,7 @@ fn roles(name: &str) -> &'static [Role] {
         "peers.new" | "whereabouts.new" | "quorate-history.new" => &[Server, Bookkeeping],
         "refused" | "repairs" | "repairs.new" => &[Server, Bookkeeping],
         "quorate-recovering" | "recovered-from" | "recovered-from.new" => &[Server],
+        "recovered-witness" | "recovered-witness.new" => &[Server],
         SALVAGING | SALVAGED | "incoming-snapshot" => &[Server],
 
         // The log.

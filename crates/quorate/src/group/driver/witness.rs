@@ -47,7 +47,8 @@ impl<S: StateMachine> Driver<S> {
         }) = self.node.take_witness_request()
         {
             let shared = self.shared.clone();
-            let place = Place::new(&shared.witness, location, shared.election);
+            let mut place = Place::new(&shared.witness, location, shared.election);
+            place.removed.clone_from(&self.node.raft().config().removed);
             self.witnessing.request.insert(JoinSet::new()).spawn(async move {
                 let reply = place.carry_out(operation).await;
                 shared.inbox.done(Done::Witness(number, Box::new(reply)));
