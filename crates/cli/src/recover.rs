@@ -6,7 +6,7 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use std::path::Path;
 
 use quorate::StartError;
-use quorate::recover::{RecoverError, Recovered, Recovery, Remains};
+use quorate::recover::{RecoverError, Recovered, Recovery, Remains, witness_to_retire};
 use quorate::rejoin::{Cause, REPLACED};
 use quorate_server::backup::{Bump, recover_and_bump};
 
@@ -44,7 +44,19 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     let (recovered, raised_to) = recovered.map_err(|error| failed(dir, &error))?;
     let raised_to = raised_to.filter(|_| bump.revisions > 0);
     output::print(done(&recovered, raised_to, args.keep_members).as_bytes());
+    if let Some(location) = witness_to_retire(dir) {
+        output::print(paragraph("  3. ", &witness_step(&location)).as_bytes());
+    }
     Ok(())
+}
+
+fn witness_step(location: &str) -> String {
+    format!(
+        "Add the witness again with `quorate witness add`, unless --initial-witness is set. When this member runs at \
+         its usual peer URL, it retires the record at {}, so that the former members cannot serve with it. At another \
+         URL it counts as a test copy and leaves the record alone, unless --recover-from names it.",
+        output::readable(location.as_bytes())
+    )
 }
 
 /// `--force-new-cluster`: makes a new cluster before the server starts, as etcd does, and logs what may be
@@ -79,6 +91,9 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
         "the new cluster reuses the revisions of lost writes, so clients that resume a watch may miss \
          changes: restart them. `quorate recover --bump-revision N --mark-compacted` avoids this"
     );
+    if let Some(location) = witness_to_retire(dir) {
+        tracing::warn!("{}", witness_step(&location));
+    }
     Ok(())
 }
 

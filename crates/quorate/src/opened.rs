@@ -30,6 +30,7 @@ use crate::group::driver::nanos;
 use crate::group::membership::Member;
 use crate::host::peer::Myself;
 use crate::recover::check_finished;
+use crate::recover::former_witness::{self, FormerWitness};
 
 /// The opened data of a node.
 pub(crate) struct Opened<S> {
@@ -42,6 +43,7 @@ pub(crate) struct Opened<S> {
     pub known_peers: KnownPeers,
     /// The members' addresses from other sources than the log.
     pub known_addresses: BTreeMap<NodeId, Vec<String>>,
+    pub former_witnesses: Vec<FormerWitness>,
 }
 
 /// The node's own files, before its state machine is opened.
@@ -211,6 +213,9 @@ pub(crate) fn open_node<S: StateMachine>(
         wal,
         myself: own_greeting(config, kind, &identity, &node, served),
         known_addresses: known_addresses(config, &identity, &node),
+        former_witnesses: identity.recovered().map_or_else(Vec::new, |_| {
+            former_witness::pending(&**disk, node.raft().config())
+        }),
         node,
         machine,
         first,
@@ -269,6 +274,10 @@ fn open_log_with(
                     .config
                     .removed
                     .insert(successor_mark(file.cluster, file.provenance.history.id()));
+            }
+            // By this ID, the new cluster and its successors recognize the record that it retires.
+            if survey.config.witness().is_some() {
+                survey.config.removed.insert(NodeId(identity.cluster()));
             }
             let (begins, records) = survey.begin(identity.member(), former);
             if begins != first {

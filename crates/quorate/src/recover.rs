@@ -10,6 +10,9 @@
 //! Later members get that state, even if it has diverged from the log. If a comparison has disputed it, the log is kept:
 //! its segments are later renamed to `wal-N.kept` instead of being deleted.
 //!
+//! If the old cluster had a witness, the new one retires its record through the [store](crate::Builder::witness_store),
+//! once the member runs at its old address or [a request](crate::rejoin::Rejoin::await_recovery) names it.
+//!
 //! ```no_run
 //! use quorate::recover;
 //! # use quorate::{Checkpointed, State};
@@ -28,8 +31,10 @@
 mod amend;
 mod catalog;
 mod former_log;
+pub(crate) mod former_witness;
 mod intact;
 pub(crate) mod places;
+pub(crate) mod retire;
 
 use std::fmt;
 use std::io;
@@ -55,6 +60,8 @@ pub(crate) use amend::check_finished;
 pub use amend::is_interrupted;
 pub use catalog::{CatalogRecoveryError, RecoveredCatalog, recover_catalog, recover_catalog_on};
 use former_log::{Empty, Replayable};
+use former_witness::FormerWitness;
+pub use former_witness::witness_to_retire;
 
 /// The data that one member still has.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -457,6 +464,25 @@ impl<S: StateMachine> Examined<S> {
         Ok(())
     }
 
+    /// See [`former_witness`].
+    fn note_witness(&self, disk: &dyn Disk, dir: &Path, successor: u64) -> io::Result<()> {
+        let Some(witness) = self.survey.config.witness() else {
+            return Ok(());
+        };
+        let own = self.remains.membership.members.get(&self.remains.id);
+        let mut pending = former_witness::pending(disk, &self.survey.config);
+        pending.push(FormerWitness {
+            cluster: self.remains.cluster,
+            successor,
+            location: witness.location.to_owned(),
+            history: history::load(disk, dir, &self.identity).history.id(),
+            id: witness.id,
+            addresses: own.map(|it| it.addresses.clone()).unwrap_or_default(),
+            is_requested: false,
+        });
+        former_witness::save(disk, &pending)
+    }
+
     /// From this write on, the directory belongs to the new cluster. The records of peers name the old one, so
     /// the next start ignores them.
     fn replace_cluster(
@@ -468,6 +494,7 @@ impl<S: StateMachine> Examined<S> {
         let id = self.remains.id;
         let (first, _) = self.survey.begin_alone(id);
         let cluster = random().map_err(StartError::io("generate a random number"))?;
+        self.note_witness(disk, dir, cluster).map_err(cannot_write(dir))?;
         if how.keeps_members {
             places::write(disk, cluster, how.cluster).map_err(cannot_write(dir))?;
         }

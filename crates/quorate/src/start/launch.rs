@@ -30,6 +30,7 @@ use crate::host::flusher::Flusher;
 use crate::host::peer::{KnownPeersFile, Links, Network, Runtimes, Setup};
 use crate::host::work::{Report, Reports, panic_text};
 use crate::opened::Opened;
+use crate::recover::retire::Retirement;
 use crate::rejoin::{Cause, Fault};
 
 /// What the other groups of a host add to group 0.
@@ -64,7 +65,7 @@ struct Assembled<S: StateMachine> {
 impl Site {
     pub(crate) fn launch<S: StateMachine>(
         mut self,
-        opened: Opened<S>,
+        mut opened: Opened<S>,
         (shared, links): (Arc<Shared<S>>, Links),
         extension: Extension,
     ) -> Result<Launched, StartError> {
@@ -73,6 +74,7 @@ impl Site {
         let watch = self.watch_directory(shared.clone())?;
         let transport_released;
         (self.transport, transport_released) = watched_transport::watch(self.transport);
+        let retirement = self.retirement(&mut opened, &shared);
         let Assembled {
             driver,
             first,
@@ -92,11 +94,16 @@ impl Site {
         } = self;
         let shutdown_timeout = config.shutdown_timeout();
         // Requests wait for the driver meanwhile, and need an answer in time.
-        let gathering = config.election.min(config.timeout / 2);
+        let max_delay = config.timeout / 2;
+        let gathering = config.election.min(max_delay);
         // Dropping the set ends the driver, so the node ends with the current runtime.
         let mut task = JoinSet::new();
         let run = async move {
             founders.gather(gathering).await;
+            let _retries = match retirement {
+                Some(retirement) => Some(retirement.start(max_delay).await),
+                None => None,
+            };
             driver.run(first).await
         };
         task.spawn_on(run.in_current_span(), executor.runtime());
@@ -162,6 +169,23 @@ impl Site {
         Ok(Launched {
             running: Running { ended },
             log,
+        })
+    }
+
+    fn retirement<S: StateMachine>(
+        &self,
+        opened: &mut Opened<S>,
+        shared: &Arc<Shared<S>>,
+    ) -> Option<Retirement<S>> {
+        let own = self.config.members.get(&self.config.id);
+        (!opened.former_witnesses.is_empty()).then(|| Retirement {
+            pending: std::mem::take(&mut opened.former_witnesses),
+            shared: shared.clone(),
+            nonce: opened.myself.info.nonces.last().copied(),
+            configured: own.map(|it| it.addresses.clone()).unwrap_or_default(),
+            disk: self.disk.clone(),
+            _lock: self.lock.clone(),
+            transport: self.transport.clone(),
         })
     }
 

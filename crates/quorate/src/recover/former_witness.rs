@@ -1,0 +1,85 @@
+//! The file `recovered-witness` lists the records of former clusters that this member has yet to
+//! [retire](super::retire). It is JSON, and earlier releases ignore it.
+//!
+//! It is written before the recovery is decided. An entry counts only once the configuration lists its `successor`
+//! among the removed IDs, which later recoveries inherit.
+
+use std::io;
+use std::path::Path;
+
+use quorate_base::disk::replace_file;
+use quorate_base::{Disk, NodeId};
+use quorate_raft::Membership;
+use serde::{Deserialize, Serialize};
+
+use crate::host::disk::DirDisk;
+
+pub(super) const NAME: &str = "recovered-witness";
+const STAGING: &str = "recovered-witness.new";
+/// No valid file is larger.
+const MAX_LEN: u64 = 1 << 20;
+
+/// The witness of a cluster that was recovered.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct FormerWitness {
+    /// The IDs of the former and of the new cluster.
+    pub(super) cluster: u64,
+    pub(super) successor: u64,
+    pub(super) location: String,
+    /// The former history ID and the record's identity. Either one identifies the record.
+    pub(super) history: Option<u64>,
+    pub(super) id: Option<u64>,
+    /// This member's addresses in the former cluster.
+    pub(super) addresses: Vec<String>,
+    /// An operator has named this member as the source, so it is no test copy, wherever it runs.
+    pub(super) is_requested: bool,
+}
+
+fn read(disk: &dyn Disk) -> io::Result<Vec<FormerWitness>> {
+    let file = disk.open(NAME, false)?;
+    let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
+    file.read_at(0, &mut bytes)?;
+    Ok(serde_json::from_slice(&bytes)?)
+}
+
+fn load(disk: &dyn Disk) -> Vec<FormerWitness> {
+    read(disk).unwrap_or_else(|error| {
+        if error.kind() != io::ErrorKind::NotFound {
+            tracing::warn!(%error, file = NAME, "cannot read where the former cluster's witness is: delete its record");
+        }
+        Vec::new()
+    })
+}
+
+pub(super) fn save(disk: &dyn Disk, all: &[FormerWitness]) -> io::Result<()> {
+    if all.is_empty() {
+        return disk.remove(NAME).and_then(|()| disk.sync_dir());
+    }
+    replace_file(disk, NAME, STAGING, &serde_json::to_vec_pretty(all)?)
+}
+
+/// The entries of the recoveries that have led to this configuration.
+pub(crate) fn pending(disk: &dyn Disk, config: &Membership) -> Vec<FormerWitness> {
+    let mut all = load(disk);
+    all.retain(|it| config.removed.contains(&NodeId(it.successor)));
+    all
+}
+
+/// Records that an operator has requested the recovery of `cluster` from this member.
+pub(crate) fn note_request(disk: &dyn Disk, cluster: u64) -> io::Result<()> {
+    let mut all = load(disk);
+    let Some(former) = all
+        .iter_mut()
+        .find(|it| it.cluster == cluster && !it.is_requested)
+    else {
+        return Ok(());
+    };
+    former.is_requested = true;
+    save(disk, &all)
+}
+
+/// The location of the record that the member in `dir`, which has just been recovered, is going to retire.
+#[doc(hidden)]
+pub fn witness_to_retire(dir: &Path) -> Option<String> {
+    Some(load(&DirDisk::open(dir).ok()?).pop()?.location)
+}

@@ -1,0 +1,165 @@
+//! Retires the witness's record of the cluster that this one was recovered from. With that record, half of the former
+//! members could serve beside their successor.
+//!
+//! A retired record has the identity 0, so no release gets a vote from it. In place of the history ID it has the
+//! successor's cluster ID, so a former majority does not replace it, while a cluster that lists that ID as removed does.
+//!
+//! A copy that was recovered for a test must not touch the record, and may have the original's settings. So a member
+//! first checks that its registered address leads to itself.
+
+use std::collections::BTreeSet;
+use std::net::{SocketAddr, UdpSocket};
+use std::sync::Arc;
+use std::time::Duration;
+
+use quorate_base::{Backoff, Disk, NodeId, StateMachine};
+use quorate_env::JoinSet;
+use quorate_node::rejoin::Question;
+use quorate_node::witness::{Operation, Problem, Stored};
+use quorate_raft::witness::Record;
+use thiserror::Error;
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use tracing::Instrument;
+
+use super::former_witness::{self, FormerWitness};
+use crate::data_dir::lock::DirLock;
+use crate::group::handle::Shared;
+use crate::host::peer::inquire::ask;
+use crate::host::transport::Transport;
+use crate::host::work::blocking;
+use crate::witness::Place;
+
+/// The longest pause between two attempts, in election timeouts.
+const MAX_PAUSE: u32 = 5;
+/// The former cluster may still write its record, so an attempt makes up to this many writes.
+const WRITES: usize = 3;
+
+/// Whether a cluster with these removed IDs, or one that it was recovered from, has retired this record.
+pub(crate) fn is_retired_by(found: &Stored, removed: &BTreeSet<NodeId>) -> bool {
+    found.record.id == 0 && removed.contains(&NodeId(found.history))
+}
+
+#[derive(Debug, Error)]
+enum Obstacle {
+    #[error(
+        "this member is not reached at its registered address, so it may be a copy for a test. If it has moved, delete \
+         the record"
+    )]
+    Elsewhere,
+    #[error(transparent)]
+    Store(#[from] Problem),
+}
+
+/// The work of a node that has former witnesses.
+pub(crate) struct Retirement<S: StateMachine> {
+    pub pending: Vec<FormerWitness>,
+    pub shared: Arc<Shared<S>>,
+    /// The nonce of this start, and the member's addresses in its settings.
+    pub nonce: Option<u64>,
+    pub configured: Vec<String>,
+    pub disk: Arc<dyn Disk>,
+    pub _lock: Option<Arc<DirLock>>,
+    /// It is dropped last, because the end of the node waits for that.
+    pub transport: Arc<dyn Transport>,
+}
+
+impl<S: StateMachine> Retirement<S> {
+    /// Waits at most `limit` for the first attempt. Retries continue until the result is dropped.
+    pub async fn start(self, limit: Duration) -> JoinSet<()> {
+        let (mut task, (tried, first_attempt)) = (JoinSet::new(), oneshot::channel());
+        task.spawn(self.run(Some(tried)).in_current_span());
+        let _ = timeout(limit, first_attempt).await;
+        task
+    }
+
+    async fn run(mut self, mut tried: Option<oneshot::Sender<()>>) {
+        let election = self.shared.election;
+        let (mut backoff, mut logged) = (Backoff::new(election / 10, election * MAX_PAUSE), Vec::new());
+        while !self.pending.is_empty() {
+            let count = self.pending.len();
+            for former in std::mem::take(&mut self.pending) {
+                let Err(why) = self.attempt(&former).await else {
+                    continue;
+                };
+                let kind = (former.successor, std::mem::discriminant(&why));
+                if !logged.contains(&kind) {
+                    logged.push(kind);
+                    tracing::warn!(
+                        location = former.location, %why,
+                        "the former cluster's witness is not retired yet, so half of its members can still serve: retrying"
+                    );
+                }
+                self.pending.push(former);
+            }
+            tried.take();
+            if self.pending.len() < count {
+                self = blocking(move || self.save()).await;
+            } else {
+                sleep(backoff.advance()).await;
+            }
+        }
+    }
+
+    /// After a failure, the next start only repeats the work.
+    fn save(self) -> Self {
+        if let Err(error) = former_witness::save(&*self.disk, &self.pending) {
+            tracing::warn!(%error, file = former_witness::NAME, "cannot record that the former witness is retired");
+        }
+        self
+    }
+
+    async fn attempt(&self, former: &FormerWitness) -> Result<(), Obstacle> {
+        if !former.is_requested && !self.runs_at(&former.addresses).await {
+            return Err(Obstacle::Elsewhere);
+        }
+        let place = Place::new(
+            &self.shared.witness,
+            former.location.clone(),
+            self.shared.election,
+        );
+        for _ in 0..WRITES {
+            match retire(&place, former).await {
+                Err(Problem::Conflict) => {}
+                result => return Ok(result?),
+            }
+        }
+        Err(Problem::Conflict.into())
+    }
+
+    async fn runs_at(&self, addresses: &[String]) -> bool {
+        for address in addresses {
+            match ask(&*self.transport, address, Question::Survey, Vec::new()).await {
+                Ok(reply) => return reply.view().is_some_and(|view| view.nonce == self.nonce),
+                // A firewall that keeps the former members out may block this connection too.
+                Err(_) if self.configured.contains(address) && is_of_this_machine(address) => return true,
+                Err(_) => {}
+            }
+        }
+        false
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "a simulation binds no socket")]
+fn is_of_this_machine(address: &str) -> bool {
+    let address = address.rsplit_once("//").map_or(address, |(_, rest)| rest);
+    let can_bind = |it: SocketAddr| UdpSocket::bind((it.ip(), 0)).is_ok();
+    !quorate_env::is_simulated() && address.parse().is_ok_and(can_bind)
+}
+
+async fn retire(place: &Place, former: &FormerWitness) -> Result<(), Problem> {
+    let is_former = |it: &Stored| Some(it.history) == former.history || Some(it.record.id) == former.id;
+    let version = match place.carry_out(Operation::Read).await {
+        Ok((found, version)) if is_former(&found) => Some(version),
+        // It is retired already, or another cluster's record has taken its place.
+        Ok(_) => return Ok(()),
+        // A former majority would create it again.
+        Err(Problem::Missing) => None,
+        Err(problem) => return Err(problem),
+    };
+    let mut retired = Stored::new(former.successor, former.successor);
+    retired.record = Record::default();
+    place.write(version.as_deref(), retired).await?;
+    tracing::info!(location = former.location, "retired the former cluster's witness");
+    Ok(())
+}
