@@ -144,6 +144,8 @@ class Operator:
         for member, log in logs.items():
             if not member.running() and "lost, start it with `--auto-rejoin`" in doctor:
                 yield f"start {member.name} with --auto-rejoin", partial(rejoin, cluster, member)
+        if forked := re.search(r"the logs of (n\d) and n\d have forked", everything):
+            yield f"recover from {forked[1]}", partial(recover, cluster, next(it for it in cluster.members if it.name == forked[1]))
         if outdated := re.search(r"`quorate recover` on (n\d) continues", doctor):
             yield f"recover from {outdated[1]}", partial(recover, cluster, next(it for it in cluster.members if it.name == outdated[1]))
         if "run `quorate recover` on a member with an intact store" in doctor or "The CORRUPT alarm is active" in doctor:

@@ -201,6 +201,8 @@ fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> S
          Continue only if a majority of the members is permanently lost. If several\n\
          members survive, use the one whose last log entry has the highest term and,\n\
          among those, the highest index. {others}\n\
+         If one was restored from an older copy, even the highest term may lack\n\
+         acknowledged writes: check the others with `quorate diff` afterward.\n\
          Members that still run the former cluster stop when they reach this one.\n"
     )
 }

@@ -5,14 +5,15 @@
 //! node runs, [`Running`] judges the surveys. When it has ended, [`Cause::is_retried`] says whether to begin again.
 
 mod cause;
+mod fork;
 mod remedy;
 mod running;
 
 use quorate_base::{LogId, NodeId};
 
 use crate::rejoin::{
-    Applicant, Data, Denial, Obstacle, Outage, Reply, Step, View, describe, is_successor, newer_log,
-    place_of, should_recover,
+    Applicant, Data, Denial, Obstacle, Reply, Step, View, describe, is_successor, newer_log, place_of,
+    should_recover,
 };
 
 pub use cause::Cause;
@@ -192,6 +193,10 @@ impl Supervisor {
         if let Some(source) = &self.source {
             let action = source.decide(&related);
             self.source.take_if(|_| action == Action::DeclineRecovery);
+            if let Action::Wait(cause @ Cause::NewerLog { .. }) = action {
+                related.push(Reply::Waiting(self.applicant.clone()));
+                return Action::Wait(fork::find(&related).unwrap_or(cause));
+            }
             return action;
         }
         if self.loss == Some(Cause::Superseded) && !self.is_automatic() {
@@ -261,10 +266,7 @@ impl Supervisor {
         };
         // Only a cluster can have given that member its ID, so there is none to bootstrap.
         let has_joined = |view: &View| view.config.voters.is_empty() && !own.founders.contains(&view.member);
-        let outage = || {
-            let replies = [replies, &[Reply::Waiting(own.clone())]].concat();
-            Outage::of(&replies).map_or(Cause::NoLeader, Cause::NoQuorum)
-        };
+        let outage = || fork::explain_outage(&[replies, &[Reply::Waiting(own.clone())]].concat());
         let cause = match obstacle {
             Obstacle::Unconfirmed(_) if replies.iter().filter_map(Reply::view).any(has_joined) => outage(),
             Obstacle::Unconfirmed(_) if replies.iter().any(differs) => Cause::SettingsDiffer,

@@ -75,6 +75,7 @@ pub struct Repair {
 #[derive(Debug, Default)]
 pub(crate) struct RepairState {
     pub status: watch::Sender<RepairStatus>,
+    pub history: watch::Sender<quorate_node::history::History>,
     /// Whether repair is enabled, and there is another voter.
     pub is_possible: AtomicBool,
 }

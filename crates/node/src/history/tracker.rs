@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | The leader contradicts this member's committed entries | The member stops. |
 //! | So many members have forked from it that the rest is no quorum | The member stops. |
+//! | The rest is a quorum only with the witness | It stops if the witness refuses it, or its supervisor finds that they lead. |
 //! | A process of an unrelated history answers at a member's address | It is only reported. |
 //! | Another cluster with this ID dials a member that has never had a peer | The member is suspended while that lasts. |
 
@@ -12,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::{Index, LogId, NodeId, Term};
 use quorate_marks::reached;
-use quorate_raft::quorum::has_quorum;
+use quorate_raft::quorum::{has_quorum, has_quorum_with_witness};
 use quorate_raft::{Raft, RoleKind};
 
 use super::{HISTORY_LEVEL, History, Provenance, Relation};
@@ -83,6 +84,10 @@ pub(crate) struct Tracker {
     next_update: Nanos,
     next_announcement: Nanos,
     is_contradicted: bool,
+    /// The members that have not forked from this one are no majority.
+    is_split: bool,
+    /// The witness refuses this member its vote.
+    pub(crate) is_outdated: bool,
 }
 
 impl Tracker {
@@ -109,6 +114,8 @@ impl Tracker {
             next_update: 0,
             next_announcement: 0,
             is_contradicted: false,
+            is_split: false,
+            is_outdated: false,
         }
     }
 
@@ -347,8 +354,15 @@ impl Tracker {
         self.contradicting = relations.filter(|(_, it)| it.is_conflict()).collect();
 
         let has_forked = |id| self.conflicts().any(|it| it == (id, Relation::Forked));
-        let is_excluded =
+        let is_split =
             config.members().into_iter().any(has_forked) && !has_quorum(config, |id| !has_forked(id));
+        let is_excluded =
+            is_split && (self.is_outdated || !has_quorum_with_witness(config, |id| !has_forked(id)));
+        // If the supervisor stops this member, the file must reach far enough to show the fork.
+        if is_split && !self.is_split {
+            self.saved = None;
+        }
+        self.is_split = is_split;
         if let Some(leader) = self.contradicting_leader(raft) {
             reached!("node.history.leader_has_forked");
             self.stop(

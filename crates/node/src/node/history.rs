@@ -45,6 +45,10 @@ impl Node {
         let Some(tracker) = self.history.as_mut().filter(|it| it.is_due(now, &self.raft)) else {
             return;
         };
+        tracker.is_outdated = self
+            .witness
+            .as_ref()
+            .is_some_and(|it| it.status.outdated_by.is_some());
         let understands = |peer| self.changes.levels.of(peer) >= Some(HISTORY_LEVEL);
         let (sources, ops) = (&self.repairs.sources, &mut self.repairs.ops);
         tracker.update(now, (&self.raft, self.config.nonce), sources, understands, ops);

@@ -112,7 +112,7 @@ pub struct Applicant {
     pub limit: Option<u32>,
     /// It does not start on its data, although that is intact, because an operator has requested a recovery.
     pub awaits_recovery: bool,
-    /// The history of its data, which is empty if it has none. This is not sent.
+    /// The history of its data, which is empty if it has none. Releases up to 0.3.0 do not send it.
     pub history: History,
 }
 
@@ -287,6 +287,7 @@ impl Applicant {
         bytes.put_u8(self.limit.is_some().into());
         bytes.put_u32(self.limit.unwrap_or(0));
         bytes.put_u8(self.awaits_recovery.into());
+        self.history.write(bytes);
     }
 
     fn read(reader: &mut Reader) -> Result<Applicant, DecodeError> {
@@ -312,7 +313,11 @@ impl Applicant {
                 .collect::<Result<_, _>>()?,
             limit: reader.bool()?.then_some(reader.u32()?),
             awaits_recovery: reader.bool()?,
-            history: History::default(),
+            history: if reader.is_empty() {
+                History::default()
+            } else {
+                History::read(reader)?
+            },
         })
     }
 }

@@ -73,6 +73,8 @@ pub enum Cause {
         /// The cluster to recover.
         cluster: u64,
     },
+    /// There is no leader, and each of these two members may have acknowledged writes that the other lacks.
+    Forked([String; 2]),
 }
 
 impl Cause {
@@ -129,6 +131,7 @@ impl Cause {
             Cause::AwaitsSource => vec![Start, CheckAddresses, RecoverOffline, RestoreBackup],
             Cause::Unrecoverable => vec![RecoverOffline, RestoreBackup],
             Cause::AwaitsOthers => vec![Start, CheckAddresses, RecoverOffline],
+            Cause::Forked(_) => vec![Start, RecoverOffline],
             Cause::NewerLog { name, cluster } => vec![recover_from(name, cluster), RecoverOffline],
         };
         remedies.retain(|remedy| !is_automatic || *remedy != Rejoin);

@@ -1,10 +1,11 @@
 //! What a running member concludes from the replies of peers that it has no Raft connection to.
 
 use quorate_base::{LogId, NodeId};
+use quorate_raft::quorum::has_quorum;
 
-use super::Cause;
+use super::{Cause, fork};
 use crate::history::Relation;
-use crate::rejoin::{Applicant, Outage, Reply, View, hash};
+use crate::rejoin::{Applicant, Reply, View, hash};
 
 /// The ID that a recovered cluster lists among its removed members, as the proof that it succeeds the cluster with this
 /// ID and history ID. Clusters with the same settings share the former, so that alone must not stop one. Later
@@ -17,7 +18,7 @@ pub fn successor_mark(cluster: u64, history: Option<u64>) -> NodeId {
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct Running {
-    /// What it tells its peers, without its history.
+    /// What it tells its peers.
     pub view: View,
     /// Its history ID.
     pub history: Option<u64>,
@@ -35,6 +36,19 @@ impl Running {
     pub fn is_succeeded_by(&self, other: &View) -> bool {
         let mark = successor_mark(self.view.cluster, self.history);
         other.cluster != self.view.cluster && other.config.removed.contains(&mark)
+    }
+
+    /// Whether half of the voters have forked from this member, and one of them leads with the witness. This member must
+    /// then stop, unless it has a leader too.
+    pub fn is_contradicted_by(&self, other: &View) -> bool {
+        let own = &self.view;
+        own.config.witness().is_some()
+            && other.leads
+            && other.cluster == own.cluster
+            && own.history.relation_to(&other.history) == Relation::Forked
+            && !has_quorum(&own.config, |id| {
+                !self.conflicts.contains(&(id, Relation::Forked))
+            })
     }
 
     /// Why this member has no leader. `None` while it waits for its first one, and nothing is wrong.
@@ -73,7 +87,7 @@ impl Running {
                 .then_some(Cause::SettingsDiffer);
         }
         let replies = [replies, &[Reply::Member(own.clone())]].concat();
-        Some(Outage::of(&replies).map_or(Cause::NoLeader, Cause::NoQuorum))
+        Some(fork::explain_outage(&replies))
     }
 
     fn conflict_with(&self, other: &View) -> Option<Relation> {

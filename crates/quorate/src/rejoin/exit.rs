@@ -173,7 +173,9 @@ impl Rejoin {
         let advice = self.reporter.advise(&obstacle, self.is_automatic());
         let why = advice.message.clone();
         let error = match obstacle.cause {
-            Cause::NoLeader | Cause::NoQuorum(_) | Cause::Unreachable => RejoinError::NoQuorum(why),
+            Cause::NoLeader | Cause::NoQuorum(_) | Cause::Forked(_) | Cause::Unreachable => {
+                RejoinError::NoQuorum(why)
+            }
             Cause::OtherHistory(_) => return self.exit(obstacle, RejoinError::OtherHistory(why), true),
             Cause::Denied(Denial::Limit | Denial::Features) => RejoinError::Refused(why),
             Cause::Denied(_) => RejoinError::NotMember(why),
@@ -191,7 +193,7 @@ impl Rejoin {
             _ => loss,
         };
         let mut exit = self.exit(loss, error, true);
-        if matches!(obstacle.cause, Cause::NoQuorum(_)) {
+        if matches!(obstacle.cause, Cause::NoQuorum(_) | Cause::Forked(_)) {
             tracing::warn!("{}", advice.message);
             exit.advice.remedies.extend(advice.remedies);
             exit.advice.remedies.sort();

@@ -1,7 +1,7 @@
 //! Watches a running node: looks for its cluster's successor, and finds out why it has no leader.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
+use std::sync::{Arc, OnceLock};
 
 use quorate_base::StateMachine;
 use quorate_node::supervisor::Running;
@@ -19,7 +19,7 @@ use crate::host::transport::Transport;
 const LEADERLESS: u32 = 3;
 
 impl Rejoin {
-    /// Completes when the node must be shut down because its cluster has a successor, if it `may_stop`.
+    /// Completes when the node must be shut down because its cluster has a successor or a fork that leads, if it `may_stop`.
     pub(super) async fn monitor<S: StateMachine>(
         &mut self,
         node: &Handle<S>,
@@ -28,15 +28,15 @@ impl Rejoin {
         may_stop: bool,
     ) {
         let features = self.features;
-        let is_proven = tokio::select! {
+        let proven = tokio::select! {
             biased;
-            () = meet_successor(node, &transport, features), if may_stop => true,
-            () = self.diagnose(node, &transport, had_leader) => false,
+            cause = meet_successor(node, &transport, features), if may_stop => Some(cause),
+            () = self.diagnose(node, &transport, had_leader) => None,
         };
         let status = node.status();
         // Without a proof, the member may return to its cluster if that gets a leader again.
-        if is_proven {
-            let fault = wording::describe(Cause::Superseded, &status.membership.members);
+        if let Some(cause) = proven {
+            let fault = wording::describe(cause, &status.membership.members);
             tracing::warn!("stopping: {}", fault.evidence);
             self.loss = Some(fault);
         }
@@ -111,9 +111,13 @@ impl Rejoin {
     }
 }
 
-/// Completes when the cluster's successor answers at the address of a member. It accepts no Raft connection from this
-/// cluster, so only the members without one are asked.
-async fn meet_successor<S: StateMachine>(node: &Handle<S>, transport: &Arc<dyn Transport>, features: u32) {
+/// Completes when the cluster's successor, or the leader of a fork, answers at the address of a member. Neither accepts
+/// a Raft connection from this member, so only the members without one are asked.
+async fn meet_successor<S: StateMachine>(
+    node: &Handle<S>,
+    transport: &Arc<dyn Transport>,
+    features: u32,
+) -> Cause {
     let election = node.shared().election;
     let mut pause = election / 4;
     loop {
@@ -127,12 +131,18 @@ async fn meet_successor<S: StateMachine>(node: &Handle<S>, transport: &Arc<dyn T
         let addresses = Vec::from_iter(addresses);
         if !addresses.is_empty() {
             let own = running(node, features);
-            if survey::finds(transport, addresses, &own.addresses, &|view| {
-                own.is_succeeded_by(view)
+            let found = OnceLock::new();
+            survey::finds(transport, addresses, &own.addresses, &|view| {
+                if own.is_succeeded_by(view) {
+                    found.get_or_init(|| Cause::Superseded);
+                } else if own.is_contradicted_by(view) && !reaches_leader(node, &node.status()) {
+                    found.get_or_init(|| Cause::Contradicted);
+                }
+                found.get().is_some()
             })
-            .await
-            {
-                return;
+            .await;
+            if let Some(cause) = found.into_inner() {
+                return cause;
             }
         }
         // A stranger that keeps connecting must not cause a flood of questions.
@@ -146,6 +156,7 @@ fn running<S: StateMachine>(node: &Handle<S>, features: u32) -> Running {
     let view = &mut own.view;
     (view.cluster, view.member, view.last) = (now.cluster, now.id, now.last_log);
     (view.config, view.has_served) = (config_with_witness(node, &now), true);
+    view.history = node.shared().repair.history.borrow().clone();
     view.is_damaged = repairs.current.is_some();
     (own.history, own.features) = (repairs.history.id, features);
     own.conflicts = repairs.history.conflicts.into_iter().collect();

@@ -71,6 +71,10 @@ pub(super) fn describe(cause: Cause, members: &BTreeMap<NodeId, Member>) -> Faul
             is_permanent: true, ..
         }) => "a majority of the members has lost its data, which is never repaired automatically",
         Cause::NoQuorum(_) => "the cluster has no quorum",
+        Cause::Forked([older, newer]) => &format!(
+            "the cluster has no quorum, and the logs of {older} and {newer} have forked. Although that of {newer} is \
+             newer, {older} may have the only copy of acknowledged writes"
+        ),
         Cause::Denied(denial) => &format!("cannot join the cluster: {denial}"),
         Cause::Removed => "cannot join the cluster: this member was removed from the cluster",
         Cause::NotReplaced => {
@@ -79,7 +83,7 @@ pub(super) fn describe(cause: Cause, members: &BTreeMap<NodeId, Member>) -> Faul
         Cause::Suspended => "this member serves nothing while another cluster with its cluster ID lists it",
         Cause::NotListed => "the cluster's leader does not list this member's ID",
         Cause::Outdated => "the cluster uses features that this release does not support",
-        Cause::OtherHistory(Relation::Forked) => {
+        Cause::Contradicted | Cause::OtherHistory(Relation::Forked) => {
             "this member's data has committed entries that contradict the cluster's, so it may be the only copy of \
              acknowledged writes and is not replaced"
         }
@@ -148,6 +152,7 @@ impl Wording {
         match (remedy, cause) {
             (Start, Cause::AwaitsOthers) => "Restart them with the same request, even if their data is lost".into(),
             (Start, Cause::Unreachable) => "Start the other members, and then this one again".into(),
+            (Start, Cause::Forked(_)) => "Start the other members, and the witness if there is one".into(),
             (Start, _) => "Start the other members".into(),
             (FreeSpace, _) => "If the disk has run out of space, free some".into(),
             (CheckAddresses, _) => "Check that each peer address leads to its member".into(),
@@ -193,6 +198,10 @@ impl Wording {
             (RecoverOffline, Cause::Contradicted | Cause::OtherHistory(_) | Cause::Superseded) => {
                 format!("To continue from this member's data instead, stop all members and recover the cluster from it{recover}")
             }
+            (RecoverOffline, Cause::Forked(_)) => format!(
+                "If that fails, stop all members and recover the cluster from the one whose writes you need{recover}. \
+                 The other keeps its data: compare that with the new cluster{compare}"
+            ),
             (RecoverOffline, _) => {
                 let condition = match cause {
                     Cause::Rejected => "If most members are rejected, as after restoring volume snapshots",

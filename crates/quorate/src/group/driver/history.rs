@@ -44,6 +44,7 @@ impl<S: StateMachine> Driver<S> {
 
     pub(super) fn publish_history(&mut self, history: History, status: HistoryStatus) {
         if let Attachment::Root(root) = &self.attachment {
+            self.shared.repair.history.send_replace(history.clone());
             root.links.set_history(history);
         }
         let before = self.shared.repair.status.borrow().history.clone();
