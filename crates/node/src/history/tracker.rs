@@ -287,7 +287,11 @@ impl Tracker {
         understands: impl Fn(NodeId) -> bool,
         ops: &mut Vec<RepairOp>,
     ) {
+        let earlier = self.history.last();
         self.history.observe(raft);
+        // The log records a commit only with the next write. A witness may elect an older copy of the other half,
+        // which would replace the last acknowledged entry like an uncommitted one.
+        let saves_last = raft.config().witness().is_some() && self.history.last() == earlier;
         self.observed_term = raft.log().term_at(raft.commit()).unwrap_or(Term::ZERO);
         self.compare(raft, ops);
         self.number_terms(raft, nonce);
@@ -305,6 +309,7 @@ impl Tracker {
             (saved.source, saved.is_disputed) == (own.source, own.is_disputed)
                 && saved.is_dispute_inherited == own.is_dispute_inherited
                 && saved.history.has_same_terms(&own.history)
+                && (!saves_last || saved.history.last() == earlier)
         };
         let has_changed = !self.saved.as_ref().is_some_and(is_saved);
         if has_changed {
