@@ -5,6 +5,7 @@ mod chosen_store;
 mod clones;
 mod rollback;
 mod spares;
+mod successions;
 mod wiped_voters;
 
 use std::path::Path;
