@@ -1,6 +1,6 @@
 //! A cluster with a witness in memory, and a transcript of what each member requests and reports.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_base::NodeId;
 use quorate_node::event::Nanos;
@@ -20,6 +20,8 @@ pub struct Sites {
     /// Every request fails with this.
     pub fault: Option<Problem>,
     pub is_read_only: bool,
+    /// The requests of these members fail.
+    pub without_store: BTreeSet<u64>,
     /// The milliseconds after which a request takes effect and is answered.
     pub latency: u64,
     in_flight: Vec<(Nanos, u64, Request)>,
@@ -35,6 +37,7 @@ impl Sites {
             stored: None,
             fault: None,
             is_read_only: false,
+            without_store: BTreeSet::new(),
             latency: 1,
             in_flight: Vec::new(),
             states: BTreeMap::new(),
@@ -117,14 +120,20 @@ impl Sites {
             let now = deadlines
                 .chain(self.in_flight.iter().map(|it| it.0))
                 .fold(end, Nanos::min);
+            // The report of a stalled disk may be overdue as soon as its node stops leading.
+            let has_stall = self.cluster.hosts.values().any(|host| host.disk_stalled);
+            let now = now.max(self.cluster.now + Nanos::from(has_stall));
             assert!(now > self.cluster.now, "the driver would spin");
             self.cluster.now = now;
             // The highest ID wins a race, so member 1 writes last.
             self.in_flight.sort_by_key(|it| it.1);
             while let Some(due) = self.in_flight.iter().rposition(|it| it.0 == now) {
                 let (_, id, request) = self.in_flight.remove(due);
-                let reply = self.serve(request.operation);
-                self.node(id).step_witness(now, request.number, reply);
+                let outage = super::outage().filter(|_| self.without_store.contains(&id));
+                let reply = outage.map_or_else(|| self.serve(request.operation), Err);
+                if let Some(node) = &mut self.cluster.host(id).node {
+                    node.step_witness(now, request.number, reply);
+                }
             }
             for id in self.running() {
                 self.cluster.step(id, Event::Wake);
