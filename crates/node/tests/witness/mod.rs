@@ -2,6 +2,7 @@
 //! answers after 1 ms. `quorate-raft` has the safety rules.
 
 mod copies;
+mod leases;
 mod record;
 mod resignation;
 mod sites;
