@@ -38,8 +38,7 @@ pub(super) fn tolerance(evidence: &Evidence) -> Tolerance {
     }
     let at_best =
         margin_without(cluster, |id| evidence.is_disk_full(id)) + isize::from(evidence.witness.has_vote);
-    // Half of the voters can go on with a witness, even if they are cut off from the others.
-    let (margin, doubts) = if at_best <= 0 || evidence.witness.has_vote {
+    let (margin, doubts) = if at_best <= 0 {
         (at_best, Vec::new())
     } else if !alarms(cluster).is_empty() {
         (0, vec!["An alarm already stops puts.".to_owned()])
@@ -48,7 +47,9 @@ pub(super) fn tolerance(evidence: &Evidence) -> Tolerance {
         let margin = margin_without(cluster, |id| {
             evidence.is_disk_full(id) || unreliable.contains_key(&id)
         });
-        (margin, unreliable.into_values().collect())
+        let doubt = failover::doubt_about_witness(evidence);
+        let witness = isize::from(evidence.witness.has_vote && doubt.is_none());
+        (margin + witness, unreliable.into_values().chain(doubt).collect())
     };
     Tolerance {
         at_best,

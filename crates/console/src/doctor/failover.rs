@@ -125,6 +125,25 @@ pub(super) fn unreliable(evidence: &Evidence) -> BTreeMap<Id, String> {
     unreliable
 }
 
+/// Why a witness that has a vote might not give it to whichever half survives, as a sentence.
+pub(super) fn doubt_about_witness(evidence: &Evidence) -> Option<String> {
+    let (cluster, views) = (&evidence.cluster, &evidence.witness.members);
+    if !evidence.witness.has_vote {
+        return None;
+    }
+    if let Some(leader) = views.iter().find(|it| !it.copies.is_empty()) {
+        return Some(format!(
+            "The witness still relies on {}.",
+            leader.copies.join(" and ")
+        ));
+    }
+    if voter_sets(cluster).iter().any(|it| !it.len().is_multiple_of(2)) {
+        return Some("The witness has no vote among the former voters.".to_owned());
+    }
+    let silent = voters(cluster).find(|voter| views.iter().all(|it| it.id != voter.id))?;
+    Some(format!("{} has not checked the witness.", silent.name))
+}
+
 fn defect(evidence: &Evidence, voter: &Member) -> Option<&'static str> {
     let Some(report) = &voter.report else {
         return (voter.contact != Contact::OlderVersion).then_some("has sent no report");

@@ -770,3 +770,21 @@ fn a_witness_counts_in_the_margin_only_while_it_can_vote() {
     );
     assert!(scene.worst("witness").message.starts_with("Running on one copy"));
 }
+
+#[test]
+fn a_witness_counts_only_if_either_half_could_take_over() {
+    let defects: [fn(&mut Evidence); 4] = [
+        |it| it.witness.members[0].copies = vec!["n1".into()],
+        |it| drop(it.witness.members.pop()),
+        |it| it.probes.entry(Id(2)).or_default().is_current = false,
+        |it| report(&mut it.cluster.members, 1).store.alarms = vec!["CORRUPT".into()],
+    ];
+    for (number, defect) in defects.iter().enumerate() {
+        let mut scene = Scene::healthy();
+        scene.with_witness();
+        let mut evidence = scene.evidence();
+        assert_eq!(diagnose(&evidence).tolerated_failures, 1);
+        defect(&mut evidence);
+        assert_eq!(diagnose(&evidence).tolerated_failures, 0, "defect {number}");
+    }
+}
