@@ -81,7 +81,7 @@ fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
             }
             let strike = strike(&cluster, &faults, case);
             let was_tolerant = if case.has_witness() {
-                beside(strike, cluster.disturb())
+                beside(strike, beside(cluster.disturb(), cluster.watch_clones()))
                     .await
                     .inspect(|_| cluster.calm())?
             } else if case.has_partitions {
@@ -167,8 +167,8 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
     }
     // Other faults last until a member names them.
     for (fault, struck) in injected {
-        // A volume that never returns is the fault `Wiped`.
-        if fault == Fault::Unmounted || world.coin() {
+        // A volume that never returns is the fault `Wiped`, and a disk that never does is `Down`.
+        if matches!(fault, Fault::Unmounted | Fault::HungDisk) || world.coin() {
             faults.end(fault, &struck).await;
         }
     }

@@ -37,10 +37,12 @@ pub enum Fault {
     Recovery,
     /// It is upgraded, in a cluster that the previous release has created. The upgrade is not finalized.
     Upgrade,
+    /// Its disk hangs, and sometimes its half is then cut off. Only cases with a witness have this, in place of `Upgrade`.
+    HungDisk,
 }
 
 impl Fault {
-    /// All faults.
+    /// All faults of a cluster without a witness.
     pub const ALL: [Fault; 14] = {
         use Fault::*;
         [
@@ -140,12 +142,12 @@ impl Case {
         }
     }
 
-    /// The case of a seed with two or four voters. An unfinalized cluster has no witness, so it is down instead.
+    /// The case of a seed with two or four voters. An unfinalized cluster has no witness, so a disk hangs instead.
     pub fn with_witness(seed: u64) -> Case {
         let replace = |(fault, target)| {
             (
                 if fault == Fault::Upgrade {
-                    Fault::Down
+                    Fault::HungDisk
                 } else {
                     fault
                 },

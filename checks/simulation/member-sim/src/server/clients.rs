@@ -176,7 +176,7 @@ impl Cluster<'_> {
                 0 | 1 => drop(self.write(&machine).await),
                 _ if machine.replica().is_none() => {}
                 // The route to the twin may open during the call.
-                _ if machine.is_foreign.get() => {}
+                _ if self.is_foreign(&machine) => {}
                 _ => self.ledger.use_register(&machine, kind == 2).await,
             }
         }

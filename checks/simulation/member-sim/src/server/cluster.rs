@@ -47,7 +47,7 @@ pub struct Cluster<'a> {
     /// The labels of the members in whose files a fault has changed bytes.
     pub corrupted: RefCell<BTreeSet<String>>,
     pub recoveries: RefCell<Vec<super::rivals::Request<'a>>>,
-    /// No partition begins or ends while this is locked.
+    /// While this is locked, no partition begins or ends, and the witness's store stays as it is.
     pub topology: tokio::sync::Mutex<()>,
 }
 

@@ -19,6 +19,7 @@ use super::clients::{all_keys, number_of, put};
 use super::cluster::{AWAY, Cluster, HOME, Machines, machines};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
+use super::witness::lists;
 use crate::Excuse;
 use crate::world::{Access, Countdown, Tree, Volume};
 
@@ -117,7 +118,9 @@ impl<'a, 'b> Faults<'a, 'b> {
                 (io::ErrorKind::NotFound, Recovery) => true,
                 (_, Recovery) => fault == Recovery,
                 // A member that was killed may never have written its store.
-                (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade) => was_struck && fault == Diverged,
+                (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade | HungDisk) => {
+                    was_struck && fault == Diverged
+                }
                 (io::ErrorKind::NotFound, Twin) => fault == Diverged && self.was_stopped_by_twin(machine),
                 _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
             }
@@ -164,6 +167,7 @@ impl<'a, 'b> Faults<'a, 'b> {
                 targets.iter().for_each(|machine| machine.volume.fill(Some(free)));
             }
             PowerFailure => self.cut_power(targets).await,
+            HungDisk => return cluster.hang_disks(targets).await,
             Recovery => {
                 let recovered = cluster.recover_by_request(targets).await;
                 return recovered.or_else(|error| self.missed(fault, &targets[0], &error));
@@ -193,8 +197,10 @@ impl<'a, 'b> Faults<'a, 'b> {
         }
         let destroyed = &before - &cluster.markers();
         let only_copies = &destroyed & &cluster.ledger.acknowledged.borrow();
-        let has_witness = cluster.voters().len().is_multiple_of(2);
-        if fault == RolledBack && has_witness && !only_copies.is_empty() && cluster.is_lossless.replace(false)
+        if fault == RolledBack
+            && cluster.has_witness()
+            && !only_copies.is_empty()
+            && cluster.is_lossless.replace(false)
         {
             world.excuse(
                 Excuse::RolledBackHalf,
@@ -219,6 +225,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             Fault::Twin => targets
                 .iter()
                 .for_each(|machine| cluster.cross_routes(machine, false)),
+            Fault::HungDisk => targets.iter().for_each(|machine| machine.hang(false)),
             Fault::FullDisk => targets.iter().for_each(|machine| machine.volume.fill(None)),
             _ => {}
         }
@@ -307,18 +314,21 @@ impl<'a, 'b> Faults<'a, 'b> {
         Ok(())
     }
 
-    /// Why no peer can tell a clone at this address from a restart of its original, if that is so.
-    fn why_unrefusable(&self, original: &Machine<'a>, address: &str) -> Option<&'static str> {
-        let (cluster, network) = (self.cluster, &self.cluster.world.network);
+    fn is_only_voter(&self, original: &Machine<'a>) -> bool {
         let recovers_from_it = |machine: &Rc<Machine>| {
             let source = machine.flags.borrow().recover_from.clone();
             source.is_some_and(|(name, _)| name == original.name())
         };
-        let is_only_voter = match original.replica() {
+        match original.replica() {
             Some(replica) => replica.node().status().membership.voters.len() == 1,
-            None => cluster.members.iter().any(recovers_from_it),
-        };
-        if is_only_voter {
+            None => self.cluster.members.iter().any(recovers_from_it),
+        }
+    }
+
+    /// Why no peer can tell a clone at this address from a restart of its original, if that is so.
+    fn why_unrefusable(&self, original: &Machine<'a>, address: &str) -> Option<&'static str> {
+        let (cluster, network) = (self.cluster, &self.cluster.world.network);
+        if self.is_only_voter(original) {
             return Some("is the only voter");
         }
         let reaches_both = |peer: &Rc<Machine>| {
@@ -337,10 +347,14 @@ impl<'a, 'b> Faults<'a, 'b> {
         let number = cluster.clones.borrow().len() + 1;
         let mut flags: Flags = original.flags.borrow().clone();
         let address = format!("127.0.1.{number}:2380");
-        if world.coin() {
+        let knows_address = world.coin();
+        // A test machine reaches only the witness, so nothing excuses it if it serves.
+        let is_isolated =
+            knows_address && cluster.has_witness() && !self.is_only_voter(original) && world.coin();
+        if knows_address {
             flags.members.insert(flags.name.clone(), address.clone());
         }
-        if let Some(why) = self.why_unrefusable(original, &address) {
+        if let Some(why) = self.why_unrefusable(original, &address).filter(|_| !is_isolated) {
             cluster.ledger.begin_fork(format!("{} {why}", original.label));
         }
         let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
@@ -350,6 +364,9 @@ impl<'a, 'b> Faults<'a, 'b> {
         clone.was_falsified.set(original.is_falsified.get());
         clone.is_foreign.set(original.is_foreign.get());
         clone.start();
+        if is_isolated {
+            clone.isolate();
+        }
         cluster.clones.borrow_mut().push(Rc::new(clone));
     }
 
@@ -402,7 +419,7 @@ impl<'a> Cluster<'a> {
 
     /// Makes a member's address lead to its twin, and the twin's to the member; or ends that.
     pub fn cross_routes(&self, machine: &Machine<'a>, is_crossed: bool) {
-        let has_joined = self.has_met_twin.get() && self.members.iter().any(|member| member.is_foreign.get());
+        let has_joined = self.has_met_twin.get() && self.members.iter().any(|member| self.is_foreign(member));
         machine.is_crossed.set(is_crossed);
         self.has_met_twin.set(is_crossed || has_joined);
         for (site, other) in [(HOME, AWAY), (AWAY, HOME)] {
@@ -420,23 +437,30 @@ impl<'a> Cluster<'a> {
     /// Whether a machine has both the data of a member of the twin cluster and a way to its peers. It then is that
     /// member in every respect, and neither it nor they can know better.
     pub fn has_joined_twin(&self, machine: &Machine<'_>) -> bool {
-        machine.is_foreign.get() && (self.has_met_twin.get() || self.has_quorums_of_both())
+        self.is_foreign(machine) && (self.has_met_twin.get() || self.has_quorums_of_both())
     }
 
-    /// Whether a majority of each cluster's voters runs at this site, which takes clones. The twin's members then need
+    /// Whether a quorum of each cluster's voters runs at this site, which takes clones. The twin's members then need
     /// no route to their peers, and by repair rule 11 neither cluster may stop the other.
     fn has_quorums_of_both(&self) -> bool {
-        // A witness's record would tell them apart.
-        if self.members[0].flags.borrow().witness.is_some() {
-            return false;
-        }
         let machines = [self.voters(), &self.clones.borrow()].concat();
         [true, false].into_iter().all(|is_foreign| {
-            let runs = |voter: &&Rc<Machine<'a>>| {
-                let mut copies = machines.iter().filter(|it| it.name() == voter.name());
-                copies.any(|it| it.is_running() && it.is_foreign.get() == is_foreign)
+            let copies = machines
+                .iter()
+                .filter(|it| it.is_running() && it.is_foreign.get() == is_foreign);
+            let count = |copies: Vec<&Rc<Machine>>| {
+                let runs = |voter: &&Rc<Machine>| copies.iter().any(|it| it.name() == voter.name());
+                self.voters().iter().filter(runs).count()
             };
-            2 * self.voters().iter().filter(runs).count() > self.voters().len()
+            // The record is that of the cluster under test, and votes only for members at their registered addresses.
+            let has_half = !is_foreign
+                && 2 * count(
+                    copies
+                        .clone()
+                        .filter(|it| lists(it, it.flags.borrow().address()))
+                        .collect(),
+                ) == self.voters().len();
+            has_half || 2 * count(copies.collect()) > self.voters().len()
         })
     }
 
@@ -466,6 +490,12 @@ impl<'a> Cluster<'a> {
             at: self.world.journal.now(),
         });
         if targets.len() == 1 {
+            if self.has_witness()
+                && self.world.coin()
+                && let Some(recovered) = self.recover_one_half(source).await
+            {
+                return recovered.map_err(io::Error::other);
+            }
             return self
                 .recover_offline(source, false)
                 .await

@@ -155,8 +155,12 @@ impl<'a> Machine<'a> {
         self.kill();
     }
 
-    /// Drops all traffic of its current process.
-    #[cfg(test)]
+    /// Makes its disk hang, or ends that. A restart ends it too.
+    pub fn hang(&self, hangs: bool) {
+        self.started().inspect(|started| started.process.hang(hangs));
+    }
+
+    /// Drops all traffic of its current process, except with the witness.
     pub fn isolate(&self) {
         self.started().inspect(|started| started.port.isolate(true));
     }

@@ -241,7 +241,17 @@ impl<'a> Cluster<'a> {
 
     /// `quorate recover --keep-members`, and the steps that it prints.
     pub async fn recover_offline(&self, source: &Machine<'a>, moves_others_away: bool) -> Result<(), String> {
-        for machine in &self.members {
+        self.recover_among(&self.members, source, moves_others_away).await
+    }
+
+    /// The same, by an operator who can reach only these machines.
+    pub async fn recover_among(
+        &self,
+        machines: &[Rc<Machine<'a>>],
+        source: &Machine<'a>,
+        moves_others_away: bool,
+    ) -> Result<(), String> {
+        for machine in machines {
             machine.stop().await;
         }
         let recovered = source.offline(|| {
@@ -250,16 +260,13 @@ impl<'a> Cluster<'a> {
         });
         if let Ok(recovered) = &recovered {
             self.is_lossless.set(false);
-            let others = self
-                .members
-                .iter()
-                .filter(|machine| machine.label != source.label);
+            let others = machines.iter().filter(|machine| machine.label != source.label);
             for machine in others {
                 self.prepare_rejoin(machine, moves_others_away);
                 machine.flags.borrow_mut().recover_from = Some((source.name(), recovered.before.cluster));
             }
         }
-        self.start(&self.members).await;
+        self.start(machines).await;
         recovered.map(drop).map_err(|error| error.to_string())
     }
 

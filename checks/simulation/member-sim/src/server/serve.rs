@@ -10,7 +10,7 @@ use quorate_base::Shrink;
 use quorate_replica::{KvMachine, MemoryLimit, Options, Replica, Running, ids, peer_url};
 use tokio::sync::Notify;
 
-use crate::world::{Access, lock};
+use crate::world::{Access, Bucket, lock};
 
 /// The data directory on every machine.
 pub const DATA: &str = "/data";
@@ -101,7 +101,7 @@ impl Flags {
         options.log_retention = self.has_short_log.then_some((4, 1 << 10));
         if let Some(access) = &self.witness {
             options.witness_store = Some(Arc::new(access.clone()));
-            options.initial_witness = Some("bucket".into());
+            options.initial_witness = Some(Bucket::RECORD.into());
         }
         options
     }

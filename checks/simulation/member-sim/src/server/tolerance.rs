@@ -11,6 +11,7 @@ use super::cluster::{Cluster, Machines, report};
 use super::doctor::examine;
 use super::machine::Machine;
 use crate::Excuse;
+use crate::world::Condition;
 
 /// Enough for several elections.
 const FAILOVER: Duration = Duration::from_secs(10);
@@ -31,51 +32,79 @@ async fn seems_intact(machine: &Machine<'_>) -> bool {
             .is_some_and(|it| it.state == RepairState::Healthy)
 }
 
+/// What `doctor` has said, and the voters that it could not judge then.
+pub struct Claim<'a> {
+    pub failures: usize,
+    responder: String,
+    /// The processes of the responder's cluster.
+    machines: Machines<'a>,
+    unaware: Machines<'a>,
+}
+
 impl<'a> Cluster<'a> {
-    /// Tests the claim of a random member on a random voter, and returns whether there was one. Clusters with a
-    /// witness are not tested.
+    /// Tests the claim of a random member on random voters, and returns whether there was one.
     pub async fn check_tolerance(&self) -> Result<bool, String> {
         let responder = self.world.rng().pick(&self.members);
         let victim = self.world.rng().pick(self.voters());
-        // A member that has joined its twin describes that cluster.
-        if responder.flags.borrow().witness.is_some() || self.has_joined_twin(&responder) {
-            return Ok(false);
-        }
         self.check_claim(&responder, &victim).await
     }
 
     /// Returns whether `doctor` at `responder` says that a failure is tolerated. If so, the others must take a write
-    /// while `victim` is down.
-    async fn check_claim(&self, responder: &Machine<'a>, victim: &Machine<'a>) -> Result<bool, String> {
-        // A new partition would be a second failure, and the end of one would hide a false claim.
+    /// while `victim` is down, and another voter too if it says two.
+    pub async fn check_claim(&self, responder: &Machine<'a>, victim: &Machine<'a>) -> Result<bool, String> {
+        // A new disturbance would be a second failure, and the end of one would hide a false claim.
         let topology = self.topology.lock().await;
-        let mut survivors = [&self.members[..], &self.clones.borrow()].concat();
-        survivors.retain(|it| it.label != victim.label && it.cluster() == responder.cluster());
-        let unaware = self.with_latent_faults(victim).await;
-        if examine(responder)
-            .await
-            .is_none_or(|it| it.tolerated_failures == 0)
-        {
+        let Some(claim) = self.claim(responder, victim).await else {
             return Ok(false);
+        };
+        let victims = self.with_others(victim, claim.failures);
+        let running = Vec::from_iter(victims.iter().filter(|it| it.is_running()));
+        for victim in &victims {
+            let (responder, label) = (&responder.label, &victim.label);
+            let line = format!("doctor at {responder} says that a failure is tolerated: {label} is killed");
+            self.world.journal.log("fault", &line);
+            victim.kill();
         }
-        let claim = format!("doctor at {} says that a failure is tolerated", responder.label);
-        self.world
-            .journal
-            .log("fault", &format!("{claim}: {} is killed", victim.label));
-        let was_running = victim.is_running();
-        victim.kill();
-        let progress = self.require_progress(&survivors, &unaware).await;
-        progress.map_err(|why| format!("{claim}, but writes stop without {}: {why}", victim.label))?;
+        self.require_progress(claim, &victims).await?;
         drop(topology);
-        if was_running {
-            victim.start();
-        }
-        // The next fault should not find it still starting. An earlier one may keep it from getting ready.
+        running.iter().for_each(|victim| victim.start());
+        // The next fault should not find them still starting. An earlier one may keep them from getting ready.
         let deadline = Instant::now() + FAILOVER / 2;
-        while victim.is_running() && !is_ready(victim) && Instant::now() < deadline {
+        while victims.iter().any(|it| it.is_running() && !is_ready(it)) && Instant::now() < deadline {
             sleep(POLL_INTERVAL).await;
         }
         Ok(true)
+    }
+
+    /// This member, and then random voters, `count` in all.
+    pub fn with_others(&self, first: &Machine<'a>, count: usize) -> Machines<'a> {
+        let mut others = self.voters().to_vec();
+        others.retain(|it| it.label != first.label);
+        if count > 1 {
+            self.world.rng().shuffle(&mut others);
+        }
+        let first = self.members.iter().filter(|it| it.label == first.label);
+        first.cloned().chain(others).take(count).collect()
+    }
+
+    /// Asks `doctor`. `None` if it promises nothing that can be tested. The caller has locked the topology.
+    pub async fn claim(&self, responder: &Machine<'a>, victim: &Machine<'a>) -> Option<Claim<'a>> {
+        // A member that has joined its twin describes that cluster. An erratic store's next loss is a second failure.
+        if self.has_joined_twin(responder)
+            || self.has_witness() && self.bucket().condition() == Condition::Erratic
+        {
+            return None;
+        }
+        let mut machines = [&self.members[..], &self.clones.borrow()].concat();
+        machines.retain(|it| it.cluster() == responder.cluster());
+        let unaware = self.with_latent_faults(victim).await;
+        let failures = examine(responder).await?.tolerated_failures;
+        (failures > 0).then(|| Claim {
+            failures,
+            responder: responder.label.clone(),
+            machines,
+            unaware,
+        })
     }
 
     /// The other voters whose disks have a fault that no read or write has hit yet.
@@ -101,29 +130,32 @@ impl<'a> Cluster<'a> {
         unaware
     }
 
-    /// A write must succeed, unless one of the `unaware` finds its fault meanwhile. That is a second failure.
-    async fn require_progress(
-        &self,
-        survivors: &[Rc<Machine<'a>>],
-        unaware: &[Rc<Machine<'a>>],
-    ) -> Result<(), String> {
+    /// A write must succeed without the `lost`, unless another voter finds its fault meanwhile. That is one more failure.
+    pub async fn require_progress(&self, claim: Claim<'a>, lost: &[Rc<Machine<'a>>]) -> Result<(), String> {
+        let lost = Vec::from_iter(lost.iter().map(|it| &it.label));
+        let survives = |it: &&Rc<Machine>| !lost.contains(&&it.label);
         let (began, mut errors, mut found) = (Instant::now(), Vec::new(), None);
         while began.elapsed() < FAILOVER {
             sleep(POLL_INTERVAL).await;
             errors.clear();
-            for machine in survivors {
+            for machine in claim.machines.iter().filter(survives) {
                 match self.write(machine).await {
                     Ok(_) => return Ok(()),
                     Err(error) => errors.push(format!("{}: {error}", machine.label)),
                 }
             }
-            for machine in unaware {
+            for machine in claim.unaware.iter().filter(survives) {
                 if !seems_intact(machine).await {
                     found = Some(&machine.label);
                 }
             }
         }
-        let label = found.ok_or_else(|| errors.join("; "))?;
+        let label = found.ok_or_else(|| {
+            let (responder, failures, why) = (&claim.responder, claim.failures, errors.join("; "));
+            format!(
+                "doctor at {responder} tolerates {failures} failures, but writes stop without {lost:?}: {why}"
+            )
+        })?;
         let proof = format!("{label} has found the fault of its disk only after doctor had begun");
         self.world.excuse(Excuse::LatentFault, proof);
         Ok(())

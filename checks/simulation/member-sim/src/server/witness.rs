@@ -7,10 +7,14 @@ mod scripts;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_node::witness::WITNESS_LEVEL;
+use quorate_replica::{ids, peer_url};
+use tokio::time::sleep;
 
-use super::cluster::Cluster;
+use super::SETTLING;
+use super::cluster::{Cluster, Machines};
 use super::machine::Machine;
 use crate::world::{Bucket, Condition, beside};
 
@@ -29,7 +33,23 @@ pub fn health(machine: &Machine<'_>) -> Result<(), String> {
     }
 }
 
+/// Whether this address is in the machine's member list.
+pub fn lists(machine: &Machine<'_>, address: &str) -> bool {
+    machine.replica().is_some_and(|replica| {
+        let membership = replica.node().status().membership;
+        membership
+            .members
+            .values()
+            .flat_map(|it| &it.addresses)
+            .any(|it| it == address)
+    })
+}
+
 impl<'a> Cluster<'a> {
+    pub fn has_witness(&self) -> bool {
+        self.members[0].flags.borrow().witness.is_some()
+    }
+
     pub fn bucket(&self) -> Arc<Bucket> {
         self.members[0]
             .flags
@@ -54,12 +74,15 @@ impl<'a> Cluster<'a> {
         let world = self.world;
         let store = async {
             while !world.rng().chance(150_000) {
-                let kind = world.rng().below(8);
+                drop(self.topology.lock().await);
+                let kind = world.rng().below(12);
                 match kind {
                     0 => self.bucket().replace(None),
                     1 => self.bucket().set(Condition::Silent),
                     2 => self.bucket().set(Condition::Steady(600)),
-                    3 | 4 => self.bucket().set(Bucket::HEALTHY),
+                    3 => self.bucket().set(Condition::ReadOnly),
+                    4 => self.bucket().set(Condition::Hidden),
+                    5..=8 => self.bucket().set(Bucket::HEALTHY),
                     _ => self.bucket().set(Condition::Erratic),
                 }
                 world.pause(500..10_000).await;
@@ -71,13 +94,115 @@ impl<'a> Cluster<'a> {
                 world.pause(200..8000).await;
                 let mut voters = self.voters().to_vec();
                 world.rng().shuffle(&mut voters);
+                drop(self.topology.lock().await);
                 self.partition(&voters[..voters.len() / 2]);
                 world.pause(200..8000).await;
+                drop(self.topology.lock().await);
                 self.partition(&[]);
             }
             std::future::pending().await
         };
         beside(store, network).await
+    }
+
+    /// Fails once a clone at another address leads by means of the witness. No excuse covers that.
+    pub async fn watch_clones<T>(&self) -> Result<T, String> {
+        let is_covered = |clone: &Machine| {
+            clone.replica().is_some_and(|it| {
+                let is_even = it.node().status().membership.voters.len().is_multiple_of(2);
+                is_even && it.node().witness().is_some_and(|it| it.copies.is_some())
+            })
+        };
+        // Its own list proves nothing, since a leader can change that.
+        let mut registered = BTreeSet::new();
+        loop {
+            sleep(Duration::from_millis(100)).await;
+            for clone in self
+                .clones
+                .borrow()
+                .iter()
+                .filter(|it| it.flags.borrow().address() == it.address)
+            {
+                if self.members.iter().any(|member| lists(member, &clone.address)) {
+                    registered.insert(clone.address.clone());
+                }
+                if !registered.contains(&clone.address) && is_covered(clone) {
+                    return Err(format!("{} uses the witness from another address", clone.label));
+                }
+            }
+        }
+    }
+
+    /// Whether a machine has data of the second cluster. An empty voter gets that without a fault, if its address
+    /// leads there and a leader with the witness takes it for its own member.
+    pub fn is_foreign(&self, machine: &Machine<'_>) -> bool {
+        if self.has_witness()
+            && machine.is_crossed.get()
+            && let Some(replica) = machine.replica()
+        {
+            let (id, flags) = (replica.common().id(), machine.flags.borrow());
+            // Both clusters begin with the same IDs.
+            let is_new = id != ids::member_id(&[peer_url(flags.address())], &flags.token);
+            let lists_it = |stranger: &Rc<Machine>| {
+                stranger
+                    .replica()
+                    .is_some_and(|it| it.node().status().membership.members.contains_key(&id))
+            };
+            if is_new && !flags.joins && self.strangers.borrow().iter().any(lists_it) {
+                machine.is_foreign.set(true);
+            }
+        }
+        machine.is_foreign.get()
+    }
+
+    /// Makes these disks hang, and may then cut off a half that has them. If `doctor` has said that the loss of a half
+    /// is tolerated, the other one must serve.
+    pub async fn hang_disks(&self, targets: &Machines<'a>) -> Result<(), String> {
+        let (size, hang) = (self.voters().len() / 2, || {
+            targets.iter().for_each(|it| it.hang(true))
+        });
+        let votes = self.voters().iter().any(|it| it.label == targets[0].label);
+        if !votes || targets.len() > size || self.world.coin() {
+            hang();
+            return Ok(());
+        }
+        let _topology = self.topology.lock().await;
+        let half = if targets.len() == size {
+            targets.clone()
+        } else {
+            self.with_others(&targets[0], size)
+        };
+        let claim = self.claim(&half[0], &half[0]).await;
+        hang();
+        self.world.pause(1..3000).await;
+        self.partition(&half);
+        match claim.filter(|it| it.failures >= size) {
+            Some(claim) => self.require_progress(claim, &half).await,
+            None => Ok(()),
+        }
+    }
+
+    /// An operator takes one half for lost, and recovers the other. The lost half then starts as it was, and reaches only
+    /// the witness. Does nothing unless the cluster and the store are healthy.
+    pub async fn recover_one_half(&self, source: &Machine<'a>) -> Option<Result<(), String>> {
+        let _topology = self.topology.lock().await;
+        if self.bucket().condition() != Bucket::HEALTHY || self.is_foreign(source) {
+            return None;
+        }
+        self.wait_until_healthy(&self.members, Duration::ZERO)
+            .await
+            .ok()?;
+        let lost = self.with_others(source, 1 + self.voters().len() / 2).split_off(1);
+        let mut kept = self.members.clone();
+        kept.retain(|it| lost.iter().all(|other| other.label != it.label));
+        // Either half may have taken over.
+        self.partition(&lost);
+        self.world.pause(100..4000).await;
+        lost.iter().for_each(|machine| machine.lose_power());
+        let recovered = self.recover_among(&kept, source, false).await;
+        sleep(SETTLING / 2).await;
+        self.start(&lost).await;
+        Some(recovered)
     }
 
     /// Ends the disturbances.

@@ -1,4 +1,4 @@
-//! A store with one object and conditional writes, for a witness. A write is under way from the moment it is sent, so it
+//! A store with conditional writes, for a witness. A write is under way from the moment it is sent, so it
 //! takes effect even if its sender has given up or died.
 
 use std::collections::BTreeMap;
@@ -22,6 +22,10 @@ pub enum Condition {
     Erratic,
     /// Requests are never answered.
     Silent,
+    /// Writes are refused, as at a quota.
+    ReadOnly,
+    /// Reads find nothing and writes fail, as behind a proxy that has lost its server. The objects are intact.
+    Hidden,
     /// Every write succeeds.
     #[cfg(test)]
     Unconditional,
@@ -35,13 +39,15 @@ pub struct Bucket {
 struct State {
     rng: Rng,
     condition: Condition,
-    content: Option<Bytes>,
+    /// By their locations.
+    objects: BTreeMap<String, Bytes>,
     /// By their arrival and their number.
     writes: BTreeMap<(Instant, u64), Write>,
     requests: u64,
 }
 
 struct Write {
+    location: String,
     expected: Option<String>,
     content: Bytes,
     has_succeeded: Arc<OnceLock<bool>>,
@@ -57,6 +63,7 @@ impl State {
     fn delay(&mut self) -> Option<Duration> {
         let millis = match self.condition {
             Condition::Steady(millis) => millis,
+            Condition::ReadOnly | Condition::Hidden => 10,
             Condition::Erratic if !self.rng.chance(150_000) => self.rng.log_within(1..8000),
             Condition::Erratic | Condition::Silent => return None,
             #[cfg(test)]
@@ -69,12 +76,14 @@ impl State {
 impl Bucket {
     /// A round trip takes 20 ms.
     pub const HEALTHY: Condition = Condition::Steady(10);
+    /// The location of the witness.
+    pub const RECORD: &str = "bucket";
 
     pub(super) fn new(rng: Rng, journal: Arc<Journal>) -> Bucket {
         let state = Mutex::new(State {
             rng,
             condition: Bucket::HEALTHY,
-            content: None,
+            objects: BTreeMap::new(),
             writes: BTreeMap::new(),
             requests: 0,
         });
@@ -87,8 +96,17 @@ impl Bucket {
         lock(&self.state).condition = condition;
     }
 
-    /// The object after all writes that have arrived.
+    pub fn condition(&self) -> Condition {
+        lock(&self.state).condition
+    }
+
+    /// The witness's record.
     pub fn content(&self) -> Option<Bytes> {
+        self.object(Bucket::RECORD)
+    }
+
+    /// An object after all writes that have arrived.
+    fn object(&self, location: &str) -> Option<Bytes> {
         let state = &mut *lock(&self.state);
         while let Some(first) = state
             .writes
@@ -96,24 +114,26 @@ impl Bucket {
             .filter(|it| it.key().0 <= Instant::now())
         {
             let write = first.remove();
-            let holds = write.expected == state.content.as_ref().map(version);
+            let holds = write.expected == state.objects.get(&write.location).map(version);
             #[cfg(test)]
             let holds = holds || state.condition == Condition::Unconditional;
             write.has_succeeded.get_or_init(|| holds);
             if holds {
                 self.journal.note(&write.content);
-                state.content = Some(write.content);
+                state.objects.insert(write.location, write.content);
             }
         }
-        state.content.clone()
+        state.objects.get(location).cloned()
     }
 
-    /// Replaces or deletes the object, as its owner could.
+    /// Replaces or deletes the record, as its owner could.
     pub fn replace(&self, content: Option<Bytes>) {
         self.content();
         self.journal
             .log("fault", &format!("the witness's record becomes {content:?}"));
-        lock(&self.state).content = content;
+        let objects = &mut lock(&self.state).objects;
+        objects.remove(Bucket::RECORD);
+        objects.extend(content.map(|it| (Bucket::RECORD.into(), it)));
     }
 
     #[cfg(test)]
@@ -124,6 +144,7 @@ impl Bucket {
     /// `answer` gets the object at the moment when the request arrives.
     fn request<T: Send + 'static>(
         self: &Arc<Self>,
+        location: &str,
         write: Option<Write>,
         answer: impl FnOnce(Option<Bytes>) -> T + Send + 'static,
     ) -> WitnessRequest<T> {
@@ -132,7 +153,9 @@ impl Bucket {
         let (arrival, back) = (state.delay().map(|delay| Instant::now() + delay), state.delay());
         // A broken connection gives an error before the request has arrived.
         let is_reset = state.condition == Condition::Erratic && state.rng.chance(150_000);
-        if let Some((arrival, write)) = arrival.zip(write) {
+        let (location, is_hidden) = (location.to_owned(), state.condition == Condition::Hidden);
+        let is_refused = write.is_some() && (is_hidden || state.condition == Condition::ReadOnly);
+        if let Some((arrival, write)) = arrival.zip(write).filter(|_| !is_refused) {
             state.writes.insert((arrival, state.requests), write);
         }
         Box::pin(async move {
@@ -143,7 +166,10 @@ impl Bucket {
                 return std::future::pending().await;
             };
             sleep_until(arrival).await;
-            let answer = answer(bucket.content());
+            if is_refused {
+                return Err(ErrorKind::PermissionDenied.into());
+            }
+            let answer = answer(bucket.object(&location).filter(|_| !is_hidden));
             sleep(back).await;
             Ok(answer)
         })
@@ -161,19 +187,26 @@ impl std::fmt::Debug for Access {
 }
 
 impl WitnessStore for Access {
-    fn read(&self, _: &str) -> WitnessRequest<Option<(Bytes, String)>> {
-        self.0
-            .request(None, |content| content.map(|it| (it.clone(), version(&it))))
+    fn read(&self, location: &str) -> WitnessRequest<Option<(Bytes, String)>> {
+        self.0.request(location, None, |content| {
+            content.map(|it| (it.clone(), version(&it)))
+        })
     }
 
-    fn write(&self, _: &str, expected: Option<&str>, content: Bytes) -> WitnessRequest<Option<String>> {
+    fn write(
+        &self,
+        location: &str,
+        expected: Option<&str>,
+        content: Bytes,
+    ) -> WitnessRequest<Option<String>> {
         let (written, has_succeeded) = (version(&content), Arc::new(OnceLock::new()));
         let write = Write {
+            location: location.to_owned(),
             expected: expected.map(str::to_owned),
             content,
             has_succeeded: has_succeeded.clone(),
         };
-        self.0.request(Some(write), move |_| {
+        self.0.request(location, Some(write), move |_| {
             has_succeeded.get().expect("it has arrived").then_some(written)
         })
     }

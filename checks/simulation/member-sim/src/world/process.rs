@@ -3,6 +3,7 @@
 use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, Weak};
+use std::task::Waker;
 use std::time::{Duration, SystemTime};
 
 use quorate_env::fs::FileSystem;
@@ -54,6 +55,10 @@ pub struct Process {
     pub warnings: Mutex<Vec<(Duration, String)>>,
     pub(super) journal: Arc<Journal>,
     mount: Mount,
+    /// The present step is that of a thread or of blocking work.
+    pub(super) is_blocking: AtomicBool,
+    /// While its disk hangs, the threads that wait for it.
+    pub(super) hung: Mutex<Option<Vec<Waker>>>,
     max_segment_bytes: u32,
     rng: Mutex<Rng>,
     scheduler: Arc<Scheduler>,
@@ -68,6 +73,8 @@ impl Process {
             mount: Mount::new(volume.clone(), life.clone()),
             max_segment_bytes: *lock(&world.max_segment_bytes),
             life,
+            is_blocking: AtomicBool::default(),
+            hung: Mutex::default(),
             warnings: Mutex::default(),
             journal: world.journal.clone(),
             rng: Mutex::new(world.rng().fork()),
@@ -94,6 +101,13 @@ impl Process {
     pub fn kill(&self) {
         self.life.end();
         self.scheduler.reap();
+    }
+
+    /// Makes its disk hang, or ends that. A step cannot be suspended, so all threads and all blocking work wait, as if
+    /// each needed the disk. Timers and the network go on.
+    pub fn hang(&self, hangs: bool) {
+        let waiting = std::mem::replace(&mut *lock(&self.hung), hangs.then(Vec::new));
+        waiting.into_iter().flatten().for_each(Waker::wake);
     }
 
     /// Runs `work` as a part of this process.
@@ -131,6 +145,7 @@ impl simulation::Process for Process {
     }
 
     fn latency(&self) -> Duration {
+        self.is_blocking.store(true, Relaxed);
         let rng = &mut *lock(&self.rng);
         Duration::from_millis(match rng.below(100) {
             0..60 => 0,

@@ -3,6 +3,7 @@
 //! Tokio supplies only the timers. Its clock is paused, and jumps to the next deadline whenever no task is ready.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Wake, Waker};
 
@@ -35,6 +36,8 @@ struct Slot {
     /// `None` during a step.
     task: Option<Task>,
     waker: Waker,
+    /// It stands for a thread or for blocking work.
+    is_blocking: bool,
 }
 
 #[derive(Default)]
@@ -86,7 +89,15 @@ impl Scheduler {
         let (id, task) = (state.next_id, Some(task));
         let waker = Waker::from(Arc::new(TaskWaker(id, self.ready.clone())));
         waker.wake_by_ref();
-        state.tasks.insert(id, Slot { process, task, waker });
+        state.tasks.insert(
+            id,
+            Slot {
+                process,
+                task,
+                waker,
+                is_blocking: false,
+            },
+        );
         id
     }
 
@@ -129,8 +140,10 @@ impl Scheduler {
             journal.note(&id.to_le_bytes());
             let is_done = !process.is_alive()
                 || process.enter(|| task.as_mut().poll(&mut Context::from_waker(&waker)).is_ready());
+            let is_blocking = process.is_blocking.swap(false, Relaxed);
             if let Some(slot) = lock(&self.state).tasks.get_mut(&id) {
                 slot.task = Some(task);
+                slot.is_blocking |= is_blocking;
             }
             if is_done {
                 self.cancel(id);
@@ -154,6 +167,12 @@ impl Scheduler {
             let Some(slot) = state.tasks.get_mut(&id) else {
                 continue;
             };
+            if slot.is_blocking
+                && let Some(waiting) = &mut *lock(&slot.process.hung)
+            {
+                waiting.push(slot.waker.clone());
+                continue;
+            }
             let now = Instant::now();
             state.steps = (
                 now,

@@ -1,5 +1,9 @@
 //! What the manual promises for a cluster with a witness. Times are simulated.
 
+mod copies;
+mod takeovers;
+
+use std::fmt::Debug;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -15,7 +19,7 @@ use crate::server::faults::Faults;
 use crate::server::machine::Machine;
 use crate::server::serve::{DATA, Flags};
 use crate::server::{CURRENT_LEVEL, Fault, PREVIOUS_LEVEL, SETTLING};
-use crate::world::{Access, Bucket, Condition, World, beside};
+use crate::world::{Access, Bucket, Condition, Run, World, beside};
 
 const ELECTION: Duration = Duration::from_secs(1);
 /// Long enough for the members' next check of the record, and for its replacement.
@@ -50,6 +54,43 @@ fn on_cluster(seed: u64, voters: usize, script: impl AsyncFnOnce(&Cluster<'_>) -
         ..Flags::default()
     };
     with_flags(seed, flags, script);
+}
+
+/// Runs each variant of a script with each number of voters, without a client, and reports all that fail.
+fn on_idle_clusters<V: Copy + Debug>(
+    sizes: &[usize],
+    variants: &[V],
+    script: impl AsyncFn(&Cluster<'_>, V) -> Script,
+) {
+    let mut failures = String::new();
+    for (&voters, &variant) in sizes
+        .iter()
+        .flat_map(|size| std::iter::repeat(size).zip(variants))
+    {
+        let run = on_idle_cluster(voters, async |cluster| script(cluster, variant).await);
+        assert!(run.excuses.is_empty(), "{:?}", run.excuses);
+        if let Err(violation) = run.result {
+            println!("{}\n", run.log.join("\n"));
+            failures += &format!("\n{voters} voters, {variant:?}: {violation}");
+        }
+    }
+    assert!(failures.is_empty(), "{failures}");
+}
+
+fn on_idle_cluster(voters: usize, script: impl AsyncFnOnce(&Cluster<'_>) -> Script) -> Run<()> {
+    World::run(1, async |world| {
+        world.choose_segment_size(1);
+        let flags = Flags {
+            voters,
+            auto_rejoin: true,
+            witness: Some(Access(world.bucket())),
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, voters, &flags));
+        cluster.bootstrap(&cluster.members).await?;
+        script(&cluster).await?;
+        cluster.check().await
+    })
 }
 
 /// The half with the leader, which comes first, and the other.

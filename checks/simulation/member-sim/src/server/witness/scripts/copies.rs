@@ -1,0 +1,105 @@
+//! Clones, older copies and twins beside a witness.
+
+use super::*;
+use crate::Excuse;
+use crate::server::heal;
+
+/// Starts a clone at another address. Unless it `knows_address`, its flags have that of the original.
+fn start_clone<'a>(cluster: &Cluster<'a>, original: &Machine<'a>, knows_address: bool) -> Rc<Machine<'a>> {
+    let mut flags = original.flags.borrow().clone();
+    let address = format!("127.0.1.{}:2380", cluster.clones.borrow().len() + 1);
+    if knows_address {
+        flags.members.insert(original.name(), address.clone());
+    }
+    let mut clone = Machine::new(cluster.world, format!("clone-{}", flags.name), HOME, flags);
+    clone.address = address;
+    clone.replace_data(original.volume.copy(DATA));
+    clone.start();
+    let clone = Rc::new(clone);
+    cluster.clones.borrow_mut().push(clone.clone());
+    clone
+}
+
+/// Of four voters, it also reaches one that is cut off, and the two would be a half.
+#[test]
+fn a_clone_at_another_address_neither_serves_nor_blocks_a_takeover() {
+    on_idle_clusters(&[2, 4], &[0, 1], async |cluster, cloned| {
+        let halves = halves(cluster);
+        let clone = start_clone(cluster, &halves[cloned][0], true);
+        let apart = [&halves[1][1..], std::slice::from_ref(&clone)].concat();
+        cluster.partition(&apart);
+        outage(cluster, &halves[0][0]).await;
+        assert_serves_nothing(cluster, &apart).await;
+        clone.kill();
+        cluster.partition(&[]);
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        halves[0].iter().for_each(|machine| machine.kill());
+        outage(cluster, &halves[1][0]).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_copy_from_before_the_last_restart_or_check_does_not_lead() {
+    on_idle_clusters(
+        &[2, 4],
+        &[(0, true), (1, true), (1, false)],
+        async |cluster, (half, restarts)| {
+            let half = &halves(cluster)[half];
+            let copies = Vec::from_iter(half.iter().map(|it| it.volume.copy(DATA)));
+            let power_off = || cluster.members.iter().for_each(|it| it.lose_power());
+            outage(cluster, &half[0]).await;
+            if restarts {
+                power_off();
+                cluster.members.iter().for_each(|machine| machine.start());
+                cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+            }
+            sleep(if restarts { 2 * ELECTION } else { CHECK }).await;
+            power_off();
+            for (machine, copy) in half.iter().zip(copies) {
+                machine.replace_data(copy);
+                machine.start();
+            }
+            assert_serves_nothing(cluster, half).await;
+            Ok(())
+        },
+    );
+}
+
+#[test]
+fn an_empty_member_that_has_joined_a_twin_cluster_returns() {
+    let mut run = on_idle_cluster(2, async |cluster| {
+        let faults = Faults::new(cluster);
+        faults.start_strangers(true).await?;
+        let follows = |it: &Rc<Machine>| !it.replica().unwrap().node().status().is_leader();
+        let machine = &cluster.members[cluster.strangers.borrow().iter().position(follows).unwrap()];
+        cluster.bucket().set(Condition::Silent);
+        machine.kill();
+        machine.replace_data(None);
+        faults.inject(Fault::Twin, &cluster.members).await?;
+        machine.start();
+        sleep(SETTLING / 2).await;
+        cluster.check().await?;
+        cluster.calm();
+        heal(cluster).await.map(drop)
+    });
+    assert!(run.excuses.remove(&Excuse::JoinedTwin).is_some());
+    run.expect_success("the script");
+}
+
+#[test]
+fn beside_the_voters_of_a_twin_only_an_exact_clone_serves() {
+    for knows_address in [false, true] {
+        let mut run = on_idle_cluster(2, async |cluster| {
+            let faults = Faults::new(cluster);
+            faults.start_strangers(true).await?;
+            cluster.members.iter().for_each(|machine| machine.kill());
+            start_clone(cluster, &cluster.members[0], knows_address).isolate();
+            faults.inject(Fault::Foreign, &cluster.members).await?;
+            sleep(SETTLING / 2).await;
+            Ok(())
+        });
+        assert_eq!(run.excuses.remove(&Excuse::JoinedTwin).is_none(), knows_address);
+        run.expect_success(knows_address);
+    }
+}
