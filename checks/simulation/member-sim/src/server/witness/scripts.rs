@@ -418,7 +418,7 @@ fn a_flapping_link_causes_fewer_and_fewer_elections() {
             cluster.partition(&other);
             sleep(2 * ELECTION).await;
             cluster.partition(&[]);
-            sleep(6 * ELECTION).await;
+            sleep(4 * ELECTION).await;
         }
         let elections = term(&leading[0]) - before;
         assert!((1..=4).contains(&elections), "{elections} elections");
