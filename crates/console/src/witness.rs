@@ -184,12 +184,13 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Advice> {
         } else if is(WitnessProblem::Unregistered) {
             remedies.push((Start, None));
             format!(
-                "Stop {name} if it is a copy. If it has moved, start the other voters, so that a majority can register \
-                 its address; `quorate member update` does that by hand."
+                "Stop {name} if it is a copy. If it has moved, start the other voters, so that a majority registers its \
+                 address. If they stay down, restart it with its registered --initial-advertise-peer-urls, and then use \
+                 `quorate member update`."
             )
         } else {
             format!(
-                "Check the store at {url}, and the credentials of {name}. Until then, {name} cannot take over."
+                "Check the store at {url}, and the credentials of {name}. Until then, do not rely on a takeover."
             )
         };
         add(finding(Warning, message, &fix), remedies);

@@ -157,7 +157,7 @@ impl Node {
         }
         match event {
             Event::Wake => self.on_wake(),
-            Event::Peer { .. } if !self.is_registered && self.would_complete_half() => {}
+            Event::Peer { from, .. } if !self.is_registered && self.would_complete_half(from) => {}
             Event::Peer { from, message } => {
                 if !self
                     .rollbacks

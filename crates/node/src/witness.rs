@@ -122,7 +122,7 @@ pub struct WitnessStatus {
     pub location: String,
     /// This member could take over: its last read and its last write have succeeded, and the record accepts its log.
     pub is_ready: bool,
-    /// Why it is not ready. `None` until the first attempt has ended, and while only its log is too old.
+    /// Why it is not ready. `None` until the first attempt has ended, and while the member itself is unfit or behind.
     pub problem: Option<Problem>,
     /// The members that a write needs, while this member leads and that is less than a majority of an even number of
     /// voters, or only itself until a new voter has caught up.

@@ -98,6 +98,8 @@ pub(crate) struct Place {
     timeout: Duration,
     /// The cluster's removed IDs, which show whether one of its recoveries has retired a record.
     pub removed: std::collections::BTreeSet<quorate_base::NodeId>,
+    /// The identity of a record that seems lost, and must not be replaced if it turns up.
+    pub lost: Option<u64>,
 }
 
 impl Place {
@@ -107,6 +109,7 @@ impl Place {
             location,
             timeout: TIMEOUT.max(3 * election),
             removed: Default::default(),
+            lost: None,
         }
     }
 

@@ -19,7 +19,7 @@ mod observed;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use quorate_admin::witness::WitnessRequest;
+use quorate_admin::witness::{WitnessRequest, WitnessView};
 use quorate_client::ServerError;
 use quorate_proto::etcdserverpb::Member;
 use serde_json::json;
@@ -188,11 +188,16 @@ impl Job {
             .client()
             .admin(&WitnessRequest::default(), &|_| ())
             .await;
+        let old = membership::pick(&members, &self.args.old)?.cloned();
+        // The member that leaves may be too damaged to take over, and need not.
+        let can_take_over =
+            |view: &WitnessView| view.ready || old.as_ref().is_some_and(|it| it.id == view.id.0);
         let observed = Observed {
             // Neither etcd nor an earlier version has this call.
-            has_witness: witness.is_ok_and(|witness| witness.has_vote),
+            has_witness: witness
+                .is_ok_and(|it| it.has_vote || (it.url.is_some() && it.members.iter().all(can_take_over))),
             cluster: membership::cluster_id(&listed.header),
-            old: membership::pick(&members, &self.args.old)?.cloned(),
+            old,
             new: new.cloned(),
             members,
             answers,

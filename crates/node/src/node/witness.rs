@@ -66,11 +66,16 @@ impl Node {
         has_left
     }
 
-    /// Whether this voter reaches no majority, so that only a quorum with the witness could count it.
-    pub(super) fn would_complete_half(&self) -> bool {
+    /// Whether this voter reaches no majority, so that only a quorum with the witness could count it. A peer that it does not know as a
+    /// voter may have a later configuration.
+    pub(super) fn would_complete_half(&self, peer: NodeId) -> bool {
         let config = self.raft.config();
-        let has_vote = config.witness_id().is_some() && config.is_voter(self.raft.id());
-        has_vote && !has_quorum(config, |id| self.changes.levels.is_connected(id))
+        let has_vote =
+            config.witness_id().is_some() && (config.is_joint() || config.voters.len().is_multiple_of(2));
+        has_vote
+            && config.is_voter(self.raft.id())
+            && config.is_voter(peer)
+            && !has_quorum(config, |id| self.changes.levels.is_connected(id))
     }
 
     pub(super) fn update_witness(&mut self) {

@@ -51,6 +51,7 @@ pub(crate) struct Client {
     session: Session,
     covering: Covering,
     retries: Backoff<Nanos>,
+    conflicts: Backoff<Nanos>,
     /// A new record that gets its vote once the configuration has dropped the lost one.
     replacement: Option<u64>,
     is_leaving: bool,
@@ -74,6 +75,7 @@ impl Client {
             session: Session::default(),
             covering: Covering::new(election),
             retries: Backoff::new(election / 100 + 1, election),
+            conflicts: Backoff::new(election / 100 + 1, election),
             replacement: None,
             is_leaving: false,
             status: WitnessStatus::default(),
@@ -143,7 +145,7 @@ impl Client {
             self.maintain(cx);
             self.session.version = None;
         }
-        self.publish(cx.raft);
+        self.publish(cx);
         let Session {
             retry_at, check_at, ..
         } = self.session;
@@ -175,7 +177,8 @@ impl Client {
         }
     }
 
-    fn publish(&mut self, raft: &Raft) {
+    fn publish(&mut self, cx: &Context) {
+        let raft = &*cx.raft;
         let voters = &raft.config().voters;
         let awaits_voter = || {
             raft.config()
@@ -194,7 +197,7 @@ impl Client {
             self.status.outdated_by = None;
         }
         let may_need_vote = voters.len().is_multiple_of(2) && voters.contains(&raft.id());
-        let is_accepted = |it: &Stored| !may_need_vote || raft.is_electable_by(&it.record);
+        let is_accepted = |it: &Stored| !may_need_vote || (cx.is_fit && raft.is_electable_by(&it.record));
         self.status.is_ready = self.session.can_write == Some(true)
             && self.status.problem.is_none()
             && self.status.outdated_by.is_none()
@@ -392,6 +395,7 @@ impl Client {
         session.is_lost = false;
         if pending.kind != Kind::Read {
             self.retries.reset();
+            self.conflicts.reset();
             (session.can_write, session.write_at) = (Some(true), cx.now + CHECK_INTERVAL);
             self.checked = pending.number;
         }
@@ -427,10 +431,16 @@ impl Client {
     fn fail(&mut self, cx: &Context, pending: Pending, problem: Problem) {
         let (now, session) = (cx.now, &mut self.session);
         session.version = None;
-        session.retry_at = now + self.retries.advance();
+        let is_conflict = problem == Problem::Conflict;
+        let backoff = if is_conflict {
+            &mut self.conflicts
+        } else {
+            &mut self.retries
+        };
+        session.retry_at = now + backoff.advance();
         (session.check_at, session.write_at) = (now + RECHECK * self.election, now);
         // Another member has written the record. It is only a problem if that continues.
-        if problem == Problem::Conflict && self.retries.peek() < self.election {
+        if is_conflict && self.conflicts.peek() < self.election {
             session.check_at = session.retry_at;
             // When all members check at once, one write shows that the store takes writes.
             if session.can_write == Some(true) {

@@ -75,12 +75,13 @@ impl Covering {
         self.renew(cx, reach);
         let leads_half = reach.leads_half(cx.now, cx.raft);
         let limit = HUNG * self.election.max(cx.writes.usual());
-        if leads_half
-            && cx
-                .writes
-                .unanswered()
-                .is_some_and(|(_, since)| cx.now >= since + limit)
-        {
+        let hangs = cx
+            .writes
+            .unanswered()
+            .is_some_and(|(_, since)| cx.now >= since + limit);
+        // The only member with all committed entries would need the store to lead again.
+        let has_successor = || cx.raft.cover().is_none_or(|it| it.len() > 1) || self.may_open(cx.raft);
+        if leads_half && hangs && has_successor() {
             self.resign(cx.raft, StepDown::DiskStalled);
             self.probe = None;
         } else if !leads_half || !cx.is_fit || cx.raft.cover().is_some() {
@@ -90,15 +91,18 @@ impl Covering {
         }
     }
 
+    fn may_open(&self, raft: &Raft) -> bool {
+        let is_outside =
+            |id| raft.config().is_voter(id) && raft.cover().is_none_or(|cover| !cover.contains(&id));
+        self.sent_through >= raft.commit()
+            || raft
+                .peers()
+                .any(|(id, peer)| is_outside(id) && peer.matched >= raft.commit())
+    }
+
     pub fn resign(&mut self, raft: &mut Raft, why: StepDown) {
         if self.may_be_in_force(raft) {
-            let others = raft.peers().filter(|(id, _)| {
-                raft.config().is_voter(*id) && raft.cover().is_none_or(|cover| !cover.contains(id))
-            });
-            let held = others
-                .map(|(_, peer)| peer.matched)
-                .fold(self.sent_through, Index::max);
-            let opens_cover = held >= raft.commit();
+            let opens_cover = self.may_open(raft);
             self.resignation = Some(Resignation { opens_cover });
         }
         raft.resign(why);

@@ -53,7 +53,7 @@ fn a_member_at_another_address_never_asks_the_witness() {
     let mut sites = Sites::new(2);
     sites.node(2).set_registered(false);
     sites.kill(1);
-    sites.expect(2, 61_000, "");
+    sites.expect(2, 61_000, "0 unchecked");
 }
 
 #[test]

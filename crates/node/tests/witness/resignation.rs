@@ -45,7 +45,7 @@ fn a_covered_leader_makes_way_if_the_other_half_has_all_committed_entries() {
         }
         sites.pass(6000);
         assert_eq!(leads(&mut sites, 2), !has_written);
-        assert!(shuts_down || !leads(&mut sites, 1));
+        assert!(shuts_down || leads(&mut sites, 1) == has_written);
     }
 }
 

@@ -154,7 +154,7 @@ fn a_leader_that_cannot_serve_does_not_lock_the_other_half_out() {
                 .node(1)
                 .machine_damaged(now, Damage::new(DamageKind::Corrupt, "injected"));
         }
-        sites.expect(1, 5000, "2000 steps down");
+        sites.expect(1, 5000, "0 unchecked, 2000 steps down");
     }
 }
 

@@ -17,6 +17,7 @@ use quorate_node::witness::{Problem, Reply, Stored};
 
 use super::{Place, unreachable};
 use crate::opened::random;
+use crate::recover::retire::is_retired_by;
 
 /// The history ID of the record that an audit uses. No cluster has it.
 const SCRATCH: u64 = 0;
@@ -95,10 +96,11 @@ where
 type Versioned = (Stored, String);
 
 impl Place {
-    /// Writes a record with a new identity. It replaces nothing but an earlier record of this cluster.
+    /// Writes a record with a new identity. It replaces nothing but an earlier record of this cluster, or one that it has retired.
     pub(super) async fn create(&self, history: u64) -> Reply {
         let earlier = match self.read().await {
-            Ok(found) if found.0.history == history => Some(found),
+            Ok(found) if Some(found.0.record.id) == self.lost => return Err(Problem::Conflict),
+            Ok(found) if found.0.history == history || is_retired_by(&found.0, &self.removed) => Some(found),
             Ok(_) => return Err(Problem::Foreign),
             Err(Problem::Missing) => None,
             Err(problem) => return Err(problem),

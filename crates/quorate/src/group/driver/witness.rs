@@ -16,6 +16,9 @@ use crate::witness::Place;
 /// The pause before a member asks again what runs at its registered address.
 const ADDRESS_RETRY: Duration = Duration::from_secs(2);
 
+/// The pause after a test of the store that it has not passed.
+const AUDIT_RETRY: Duration = Duration::from_secs(60);
+
 /// The driver's part of a witness.
 #[derive(Default)]
 pub(super) struct Witnessing {
@@ -26,6 +29,7 @@ pub(super) struct Witnessing {
     /// Whether this process has run at its registered address. An update before a planned move does not undo that.
     is_registered: Option<bool>,
     address_probe: Option<JoinSet<()>>,
+    audit: Option<Audit>,
     /// The node's status when it was last published.
     taken: Option<WitnessStatus>,
     published: Option<WitnessStatus>,
@@ -35,10 +39,19 @@ pub(super) struct Witnessing {
     has_started: bool,
 }
 
+/// The test of the store behind one record. An earlier release may have accepted an unsafe one, and stores change.
+struct Audit {
+    id: u64,
+    /// It is only reported, because the cluster depends on this witness.
+    flaw: Option<Problem>,
+    _task: JoinSet<()>,
+}
+
 impl<S: StateMachine> Driver<S> {
     /// Called after the node's effects were carried out.
     pub(super) fn continue_witness(&mut self) {
         self.check_address();
+        self.audit_store();
         if let Some(Request {
             number,
             location,
@@ -49,6 +62,7 @@ impl<S: StateMachine> Driver<S> {
             let shared = self.shared.clone();
             let mut place = Place::new(&shared.witness, location, shared.election);
             place.removed.clone_from(&self.node.raft().config().removed);
+            place.lost = self.node.raft().config().witness_id();
             self.witnessing.request.insert(JoinSet::new()).spawn(async move {
                 let reply = place.carry_out(operation).await;
                 shared.inbox.done(Done::Witness(number, Box::new(reply)));
@@ -116,13 +130,47 @@ impl<S: StateMachine> Driver<S> {
         self.publish_witness();
     }
 
+    fn audit_store(&mut self) {
+        let Some(status) = self.node.witness_status() else {
+            self.witnessing.audit = None;
+            return;
+        };
+        let id = self.node.raft().config().witness_id();
+        self.witnessing.audit.take_if(|it| Some(it.id) != id);
+        let is_due = self.witnessing.audit.is_none() && status.is_ready && self.node_leads();
+        let Some(id) = id.filter(|_| is_due) else { return };
+        let (shared, mut task) = (self.shared.clone(), JoinSet::new());
+        let place = Place::new(&shared.witness, status.location.clone(), shared.election);
+        task.spawn(async move {
+            while let Err(problem) = place.audit(id).await {
+                if problem.is_unsafe_store() {
+                    shared.inbox.done(Done::Audited(id, Some(problem)));
+                }
+                tokio::time::sleep(AUDIT_RETRY).await;
+            }
+            shared.inbox.done(Done::Audited(id, None));
+        });
+        self.witnessing.audit = Some(Audit {
+            id,
+            flaw: None,
+            _task: task,
+        });
+    }
+
+    pub(super) fn audited(&mut self, id: u64, flaw: Option<Problem>) {
+        if let Some(audit) = self.witnessing.audit.as_mut().filter(|it| it.id == id) {
+            audit.flaw = flaw;
+            self.publish_witness();
+        }
+    }
+
     fn publish_witness(&mut self) {
         self.witnessing.taken = self.node.witness_status().cloned();
         let mut now = self.witnessing.taken.clone();
-        if let Some(status) = &mut now
-            && self.witnessing.is_registered == Some(false)
-        {
-            (status.is_ready, status.problem) = (false, Some(Problem::Unregistered));
+        let unregistered = (self.witnessing.is_registered == Some(false)).then_some(Problem::Unregistered);
+        let flaw = unregistered.or_else(|| self.witnessing.audit.as_ref()?.flaw.clone());
+        if let Some((status, flaw)) = now.as_mut().zip(flaw) {
+            (status.is_ready, status.problem) = (false, Some(flaw));
         }
         let before = std::mem::replace(&mut self.witnessing.published, now.clone());
         self.shared.witness.status.send_replace(now.clone());

@@ -59,6 +59,8 @@ impl Store {
             store: Some(Arc::new(store.clone())),
             location: "w".into(),
             timeout: TIMEOUT,
+            removed: Default::default(),
+            lost: None,
         };
         (store, place)
     }
@@ -250,5 +252,13 @@ async fn an_audit_that_is_disturbed_raises_no_alarm() {
     }
     let (store, place) = Store::with(&[IgnoresLocation], false);
     assert_eq!(place.audit(LIVE).await, Err(Problem::Missing));
+    assert!(store.lock().writes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_that_only_seemed_lost_is_not_replaced() {
+    let (store, mut place) = Store::with(&[], true);
+    place.lost = Some(LIVE);
+    assert_eq!(place.create(HISTORY).await, Err(Problem::Conflict));
     assert!(store.lock().writes.is_empty());
 }
