@@ -48,6 +48,8 @@ impl Scripted {
                 .get("if-match")
                 .map_or("", |it| it.to_str().unwrap());
             assert_eq!(format!("{} {tag}", request.method()).trim(), expected);
+            let closes = request.headers().contains_key("connection");
+            assert_eq!(closes, request.method() == "PUT");
             async move {
                 request.into_body().collect().await.unwrap();
                 Response::builder()

@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::StatusCode;
-use hyper::header::CONTENT_LENGTH;
+use hyper::header::{CONNECTION, CONTENT_LENGTH};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService,
@@ -146,6 +146,10 @@ impl HttpService for Service {
         let length = body.content_length();
         let (progress, mut sent) = watch::channel(0);
         let mut request = self.client.request(parts.method, parts.uri.to_string());
+        // MinIO drops the connection after it has refused a write, which would fail the next request.
+        if refusal.is_some() && length > 0 {
+            request = request.header(CONNECTION, "close");
+        }
         if length > 0 {
             let slices = body.into_data_stream().map_ok(slices).try_flatten();
             let slices = slices.inspect_ok(move |slice| progress.send_modify(|sent| *sent += slice.len()));
