@@ -46,7 +46,8 @@ MISTAKES = {
 # Values that no scenario runs with.
 OTHERS = {
     "replicas": 4,
-    "witness": {"url": "https://witness.example:2379/a", "loginSecret": "login", "tlsSecret": "witness", "clientCert": True},
+    "witness": {"url": "https://witness.example:2379/a", "loginSecret": "login", "servers": "https://witness.example:2379",
+                "tlsSecret": "witness", "clientCert": True},
     "fullnameOverride": "a" * 45,
     "image": {"repository": "registry.example/quorate", "tag": "1.0", "pullSecrets": ["registry"]},
     "storage": {"size": "1Gi"},

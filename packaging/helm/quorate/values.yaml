@@ -11,7 +11,7 @@ witness:
   credentialsSecret: ""
   # For etcd's API: a Secret with the keys "username" and "password".
   loginSecret: ""
-  # Comma-separated URLs of the only servers that get this login. Default: that of `url`. List both to move the witness.
+  # Comma-separated URLs of the only servers that get this login. Set it: otherwise any witness that root adds gets it.
   servers: ""
   # For https: a Secret with ca.crt, and with tls.crt and tls.key if clientCert is set.
   tlsSecret: ""

@@ -171,9 +171,8 @@ spec:
             {{- with $witness.url }}
             - {name: ETCD_INITIAL_WITNESS, value: {{ quote . }}}
             {{- end }}
-            {{- $witnessUrl := $witness.url | default "" }}
-            {{- if or $witness.servers (and $witness.loginSecret (hasPrefix "http" $witnessUrl)) }}
-            - {name: ETCD_WITNESS_SERVERS, value: {{ $witness.servers | default $witnessUrl | quote }}}
+            {{- with $witness.servers }}
+            - {name: ETCD_WITNESS_SERVERS, value: {{ quote . }}}
             {{- end }}
             {{- with $witness.loginSecret }}
             - name: ETCD_WITNESS_USER
