@@ -130,7 +130,7 @@ impl Cause {
             Cause::NotListed => vec![CheckAddresses, MoveAway],
             Cause::AwaitsSource => vec![Start, CheckAddresses, RecoverOffline, RestoreBackup],
             Cause::Unrecoverable => vec![RecoverOffline, RestoreBackup],
-            Cause::AwaitsOthers => vec![Start, CheckAddresses, RecoverOffline],
+            Cause::AwaitsOthers => vec![Start, CheckAddresses, CheckVolumes, RecoverOffline],
             Cause::Forked(_) => vec![Start, RecoverOffline],
             Cause::NewerLog { name, cluster } => vec![recover_from(name, cluster), RecoverOffline],
         };
