@@ -6,7 +6,7 @@
 //! | A leader has only half of the voters: the others have exited, are silent for T/2, or lag by 2T | It tests its disk, and writes a cover. |
 //! | A candidate has half of the votes, and has had no leader for T or the others have exited | It asks for the vote. |
 //! | A majority has kept up with a covered leader for a while | The leader renews its term. |
-//! | A covered leader shuts down, or its disk hangs | It resigns, and opens its cover. |
+//! | A covered leader shuts down, loses its half, or its disk hangs | It resigns, and opens its cover. |
 //! | A covered leader finds the record of another history | It resigns. |
 //! | The record is missing or replaced | A leader with a majority creates another. |
 //! | The record was rolled back | This node retires it, by erasing its identity. |

@@ -55,6 +55,10 @@ pub(crate) struct Client {
     /// A new record that gets its vote once the configuration has dropped the lost one.
     replacement: Option<u64>,
     is_leaving: bool,
+    /// How long the last successful request took.
+    latency: Nanos,
+    /// The current term, and when this node entered it.
+    term: (Term, Nanos),
     pub status: WitnessStatus,
     pub request: Option<Request>,
     /// A membership change to begin at once.
@@ -78,6 +82,8 @@ impl Client {
             conflicts: Backoff::new(election / 100 + 1, election),
             replacement: None,
             is_leaving: false,
+            latency: 0,
+            term: (Term::ZERO, now),
             status: WitnessStatus::default(),
             request: None,
             change: None,
@@ -124,6 +130,11 @@ impl Client {
     pub fn postpones(&self, now: Nanos, timer: Timer, raft: &Raft, is_fit: bool) -> bool {
         match (timer, raft.role()) {
             (Timer::Election, RoleKind::Candidate) => self.session.pending.is_some_and(|it| it.is_urgent),
+            // After a conflict, the candidate that it has voted for needs three requests.
+            (Timer::Election, RoleKind::Follower) if raft.leader().is_none() => {
+                let is_running = |id| id != raft.id() && !self.reach.is_gone(id);
+                raft.vote().is_some_and(is_running) && now < self.term.1 + 4 * self.latency
+            }
             (Timer::Quorum, _) if is_fit && raft.cover().is_none() && self.status.problem.is_none() => {
                 let answers = |id| self.reach.answers(now, id);
                 !has_quorum(raft.config(), answers) && has_quorum_with_witness(raft.config(), answers)
@@ -135,6 +146,9 @@ impl Client {
     /// Called whenever the node may have changed. Its configuration has a witness.
     pub fn update(&mut self, cx: &mut Context) {
         self.follow_config(cx.raft);
+        if self.term.0 != cx.raft.term() {
+            self.term = (cx.raft.term(), cx.now);
+        }
         self.reach.update(cx.now, cx.raft);
         self.covering.update(cx, &self.reach);
         if let Some(need) = self.need(cx) {
@@ -286,6 +300,15 @@ impl Client {
             return;
         }
         let session = &mut self.session;
+        // Without a leader, a takeover may be under way, and a write would make its own conflict.
+        if raft.leader().is_none() && !session.is_lost {
+            if session.version.take().is_some() {
+                self.checked = self.last_number;
+            }
+            if self.checked >= self.wanted {
+                return;
+            }
+        }
         let is_unreported = raft.role() == RoleKind::Leader
             && session.reported_in < raft.term()
             && committed(raft).is_some_and(|it| it.term == raft.term());
@@ -393,6 +416,7 @@ impl Client {
     fn accept(&mut self, cx: &mut Context, pending: Pending, stored: Stored, version: String) {
         let session = &mut self.session;
         session.is_lost = false;
+        self.latency = cx.now.saturating_sub(pending.number);
         if pending.kind != Kind::Read {
             self.retries.reset();
             self.conflicts.reset();
@@ -445,6 +469,9 @@ impl Client {
             // When all members check at once, one write shows that the store takes writes.
             if session.can_write == Some(true) {
                 self.checked = pending.number;
+                if !pending.is_urgent && cx.raft.role() != RoleKind::Leader {
+                    (session.check_at, session.write_at) = (now + CHECK_INTERVAL, now + CHECK_INTERVAL);
+                }
             }
             return;
         }

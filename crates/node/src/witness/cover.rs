@@ -74,6 +74,14 @@ impl Covering {
         }
         self.renew(cx, reach);
         let leads_half = reach.leads_half(cx.now, cx.raft);
+        // Another member of the cover has failed, perhaps before the cover was written.
+        if self.may_be_in_force(cx.raft)
+            && !leads_half
+            && !reach.leads_majority(cx.now, cx.raft)
+            && self.may_open(cx.raft)
+        {
+            self.resign(cx.raft, StepDown::QuorumLost);
+        }
         let limit = HUNG * self.election.max(cx.writes.usual());
         let hangs = cx
             .writes

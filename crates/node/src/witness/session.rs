@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 
 use quorate_base::{NodeId, Term};
 use quorate_raft::Raft;
+use quorate_raft::witness::Record;
 
 use super::{Problem, Stored};
 use crate::event::Nanos;
@@ -36,6 +37,7 @@ pub(super) struct Session {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Pending {
+    /// This is also the time at which it was sent.
     pub number: u64,
     pub is_urgent: bool,
     pub kind: Kind,
@@ -67,9 +69,17 @@ impl Session {
             Some(latest) if stored.sequence <= latest.sequence && stored != latest => {
                 Err(Problem::RolledBack)
             }
+            // The other members' checks may have raised the sequence number again.
+            Some(latest) if !follows(&stored.record, &latest.record) => Err(Problem::RolledBack),
             _ => Ok(()),
         }
     }
+}
+
+/// Whether `later` keeps the promises of `earlier`.
+fn follows(later: &Record, earlier: &Record) -> bool {
+    let keeps_vote = later.term > earlier.term || (later.term, later.vote) == (earlier.term, earlier.vote);
+    keeps_vote && (later.cover.term, later.cover.commit) >= (earlier.cover.term, earlier.cover.commit)
 }
 
 /// If the record refuses this candidate: the members that have the entries which it lacks. They include the candidate

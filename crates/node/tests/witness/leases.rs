@@ -62,6 +62,10 @@ impl Run {
     fn stop(&mut self, id: u64) {
         self.sites.cluster.step(id, Event::Transfer(None));
         self.serve(2 * TICK, false);
+        if let Some(node) = &mut self.sites.cluster.host(id).node {
+            node.leave_witness();
+        }
+        self.serve(2 * TICK, false);
         self.sites.kill(id);
     }
 

@@ -203,3 +203,22 @@ fn the_record_keeps_its_first_format_until_the_upgrade_is_finalized() {
     assert!(sites.status(2).copies.is_some());
     assert_eq!(sites.stored.unwrap().committed, None);
 }
+
+#[test]
+fn a_rollback_is_noticed_although_others_have_written_since() {
+    let rollbacks: [fn(&mut Stored); 4] = [
+        |it| it.record.term.0 -= 1,
+        |it| it.record.vote = None,
+        |it| it.record.cover.term.0 -= 1,
+        |it| it.record.cover.commit.0 -= 1,
+    ];
+    for roll_back in rollbacks {
+        let mut sites = Sites::new(2);
+        sites.kill(1);
+        sites.pass(100);
+        sites.stored.as_mut().unwrap().sequence += 9;
+        roll_back(sites.stored.as_mut().unwrap());
+        sites.pass(5000);
+        assert_eq!(sites.status(2).problem, Some(Problem::RolledBack));
+    }
+}

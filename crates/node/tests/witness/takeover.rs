@@ -251,6 +251,8 @@ fn another_half_needs_another_term() {
     sites.kill(3);
     sites.kill(4);
     sites.expect(1, 100, "0 read, 1 cover, 2 copies {1, 2}");
+    sites.cluster.propose(1, "a");
+    sites.pass(0);
     sites.kill(2);
     sites.expect(1, 100, "");
     sites.restart(3);
@@ -275,4 +277,21 @@ fn a_single_voter_keeps_its_term_and_reports_one_copy_only_while_it_awaits_anoth
     sites.change(add(4, Promote::WhenCaughtUp));
     sites.expect(1, 200, "0 copies {1}");
     assert_eq!(sites.status(3).copies, None);
+}
+
+#[test]
+fn neither_checks_nor_a_rival_starve_a_takeover_through_a_slow_store() {
+    let mut sites = Sites::new(4);
+    sites.latency = 2500;
+    for id in 1..=4 {
+        sites.node(id).check_witness();
+    }
+    sites.pass(5000);
+    sites.cluster.isolate(1);
+    sites.cluster.isolate(4);
+    sites.pass(4600);
+    sites.stored.as_mut().unwrap().sequence += 1;
+    sites.pass(11_000);
+    assert!([2, 3].iter().any(|id| sites.status(*id).copies.is_some()));
+    assert_eq!(sites.node(2).raft().term(), Term(2));
 }

@@ -121,6 +121,12 @@ impl<'a, 'b> Faults<'a, 'b> {
                 (io::ErrorKind::NotFound, Down | PowerFailure | Upgrade | HungDisk) => {
                     was_struck && fault == Diverged
                 }
+                // Nor has one that was rejected, because its clone looked like a move.
+                (io::ErrorKind::NotFound, Cloned) => {
+                    was_struck
+                        && fault == Diverged
+                        && machine.volume.named_after("refused", Duration::ZERO).is_some()
+                }
                 (io::ErrorKind::NotFound, Twin) => fault == Diverged && self.was_stopped_by_twin(machine),
                 _ => was_struck && (earlier.loses_data() || matches!(earlier, CorruptStore | FullDisk)),
             }
@@ -185,6 +191,15 @@ impl<'a, 'b> Faults<'a, 'b> {
             return Ok(());
         }
         let before = cluster.markers();
+        // No quorum waits for a learner, so its copy cannot keep the voters from going on.
+        let on_voters = || {
+            let voters = cluster
+                .voters()
+                .iter()
+                .filter(|_| fault == RolledBack && cluster.has_witness());
+            crate::marker::Markers::from_iter(voters.flat_map(|it| it.volume.markers()))
+        };
+        let on_voters_before = on_voters();
         for machine in targets {
             if let Err(error) = self.damage(fault, machine) {
                 self.missed(fault, machine, &error)?;
@@ -196,7 +211,8 @@ impl<'a, 'b> Faults<'a, 'b> {
             cluster.is_lossless.set(false);
         }
         let destroyed = &before - &cluster.markers();
-        let only_copies = &destroyed & &cluster.ledger.acknowledged.borrow();
+        let only_copies =
+            &(&destroyed | &(&on_voters_before - &on_voters())) & &cluster.ledger.acknowledged.borrow();
         if fault == RolledBack
             && cluster.has_witness()
             && !only_copies.is_empty()

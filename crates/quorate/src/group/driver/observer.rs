@@ -160,10 +160,10 @@ impl<S: StateMachine> Driver<S> {
     pub(super) fn publish(&self, term: Term, kind: EventKind) {
         let kind = kind.translate(|id| self.attachment.public_id(id));
         let memberships = [&self.observer.committed, &*self.members.membership];
-        let message = self
-            .observer
-            .names
-            .describe(memberships, self.node.witness_status(), term, kind);
+        let message =
+            self.observer
+                .names
+                .describe(memberships, self.witnessing.published.as_ref(), term, kind);
         match kind {
             EventKind::Diverged { .. }
             | EventKind::RepairBlocked(_)

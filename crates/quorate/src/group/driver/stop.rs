@@ -3,6 +3,7 @@
 
 use quorate_base::{Index, StateMachine};
 use quorate_node::event::{Event, Nanos};
+use quorate_raft::quorum::has_quorum;
 
 use super::{Attachment, Driver};
 use crate::group::events::TransferReason;
@@ -48,7 +49,7 @@ impl<S: StateMachine> Driver<S> {
             return;
         }
         tracing::info!("stopping");
-        if self.node_leads() && self.successor_is_connected() {
+        if self.can_hand_over() {
             self.step_transfer(now, Event::Transfer(None), TransferReason::Shutdown);
         }
     }
@@ -56,7 +57,7 @@ impl<S: StateMachine> Driver<S> {
     pub(super) fn continue_stopping(&mut self, now: Nanos) {
         if let Stop::HandOver { until } = self.stop {
             // Without a connected successor there is nobody to hand over to.
-            let handed_over = !self.node_leads() || !self.successor_is_connected();
+            let handed_over = !self.can_hand_over();
             let is_over = (handed_over && self.replies.waiting() == 0) || now >= until;
             if is_over && self.attachment.seat().is_some() {
                 // Thousands of checkpoints would take longer than applying the shared log again.
@@ -88,6 +89,14 @@ impl<S: StateMachine> Driver<S> {
                 self.stop = Stop::Done;
             }
         }
+    }
+
+    /// A successor within a cover would have no quorum, and its first entry would lock the other half out.
+    fn can_hand_over(&self) -> bool {
+        let raft = self.node.raft();
+        let is_stranded = raft.cover().is_some()
+            && !has_quorum(raft.config(), |id| id == raft.id() || self.is_connected(id));
+        self.node_leads() && self.successor_is_connected() && !is_stranded
     }
 
     /// Whether a leader is just being elected. The witness would refuse this member without that leader's first entry.

@@ -32,7 +32,7 @@ pub(super) struct Witnessing {
     audit: Option<Audit>,
     /// The node's status when it was last published.
     taken: Option<WitnessStatus>,
-    published: Option<WitnessStatus>,
+    pub published: Option<WitnessStatus>,
     /// A problem has been reported, and no request has succeeded since.
     was_unusable: bool,
     /// The first status is that of the log at the start, and no news.

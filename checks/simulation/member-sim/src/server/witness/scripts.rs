@@ -269,6 +269,13 @@ fn a_rollback_that_only_a_follower_sees_has_the_record_replaced() {
         sleep(2 * ELECTION).await;
         assert_ne!(bucket.content(), old, "its first check writes");
         bucket.replace(old);
+        // No vote or cover was lost, so the others' checks would hide this rollback.
+        other[0]
+            .call(
+                SETTLING,
+                |it| async move { it.node().check_witness(ELECTION).await },
+            )
+            .await;
         sleep(2 * CHECK).await;
         assert_ne!(record_id(&bucket), old_id);
         Ok(())
