@@ -312,7 +312,16 @@ impl<'a> Pass<'a> {
             match step.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
                 // A snapshot has replaced the store.
                 Ok(None) => {}
-                Ok(Some(ScrubStep { bytes, next, .. })) => {
+                Ok(Some(ScrubStep {
+                    bytes,
+                    next,
+                    contradicted,
+                    ..
+                })) => {
+                    self.damage.extend(
+                        contradicted
+                            .map(|at| format!("revision {at} differs in the replaced store, which is kept")),
+                    );
                     if let Some(next) = &next {
                         let saved_position = Some(next.to_bytes());
                         repairs
@@ -389,13 +398,13 @@ fn step(
     if let Some((disk, revision)) = disk.zip(step.as_ref().and_then(|it| it.contradicted)) {
         // The flusher may be keeping a store meanwhile, under the lowest free number.
         let file = format!("store{OUTVOTED}{}", now_millis());
-        disk.rename(SPARE, &file)?;
-        disk.sync_dir()?;
         tracing::error!(
             revision,
             file,
             "the store differs from the one that it has replaced, so either is wrong: see `quorate diff`"
         );
+        disk.rename(SPARE, &file)?;
+        disk.sync_dir()?;
     }
     Ok(step)
 }
