@@ -8,7 +8,8 @@
 //! first checks that its registered address leads to itself.
 
 use std::collections::BTreeSet;
-use std::net::{SocketAddr, UdpSocket};
+use std::io::ErrorKind;
+use std::net::{SocketAddr, TcpListener};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -132,7 +133,7 @@ impl<S: StateMachine> Retirement<S> {
             match ask(&*self.transport, address, Question::Survey, Vec::new()).await {
                 Ok(reply) => return reply.view().is_some_and(|view| view.nonce == self.nonce),
                 // A firewall that keeps the former members out may block this connection too.
-                Err(_) if self.configured.contains(address) && is_of_this_machine(address) => return true,
+                Err(_) if self.configured.contains(address) && has_local_listener(address) => return true,
                 Err(_) => {}
             }
         }
@@ -140,11 +141,13 @@ impl<S: StateMachine> Retirement<S> {
     }
 }
 
+/// A copy on the original's machine listens elsewhere, so this is false for it while the original is stopped.
 #[allow(clippy::disallowed_methods, reason = "a simulation binds no socket")]
-fn is_of_this_machine(address: &str) -> bool {
+fn has_local_listener(address: &str) -> bool {
     let address = address.rsplit_once("//").map_or(address, |(_, rest)| rest);
-    let can_bind = |it: SocketAddr| UdpSocket::bind((it.ip(), 0)).is_ok();
-    !quorate_env::is_simulated() && address.parse().is_ok_and(can_bind)
+    let is_taken =
+        |it: SocketAddr| TcpListener::bind(it).is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
+    !quorate_env::is_simulated() && address.parse().is_ok_and(is_taken)
 }
 
 async fn retire(place: &Place, former: &FormerWitness) -> Result<(), Problem> {
@@ -162,4 +165,17 @@ async fn retire(place: &Place, former: &FormerWitness) -> Result<(), Problem> {
     place.write(version.as_deref(), retired).await?;
     tracing::info!(location = former.location, "retired the former cluster's witness");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[allow(clippy::disallowed_methods, reason = "this is about real sockets")]
+    fn a_local_address_is_not_enough_without_a_listener() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(has_local_listener(&listener.local_addr().unwrap().to_string()));
+        assert!(!has_local_listener("127.0.0.1:0"));
+    }
 }
