@@ -56,8 +56,8 @@ impl Session {
     /// `history` is the cluster's history ID, if this node knows it.
     pub fn verify(&self, stored: &Stored, history: Option<u64>) -> Result<(), Problem> {
         let is_own = self.id == Some(stored.record.id);
-        let history = history.or(self.latest.as_ref().map(|it| it.history));
-        if !is_own && history != Some(stored.history) {
+        let histories = [history, self.latest.as_ref().map(|it| it.history)];
+        if !is_own && !histories.contains(&Some(stored.history)) {
             return Err(Problem::Foreign);
         }
         // A retired record has the identity 0.

@@ -196,7 +196,7 @@ fn a_higher_term_in_the_record_matters_only_to_a_leader_or_a_candidate() {
     sites.restart(2);
     sites.pass(100);
     sites.transfer(1, 2);
-    sites.expect(2, 100, "0 leads term 2, 0 read, 1 steps down, 1 touch");
+    sites.expect(2, 100, "0 leads term 2, 0 read, 1 steps down");
 }
 
 #[test]
@@ -291,7 +291,7 @@ fn neither_checks_nor_a_rival_starve_a_takeover_through_a_slow_store() {
     sites.cluster.isolate(4);
     sites.pass(4600);
     sites.stored.as_mut().unwrap().sequence += 1;
-    sites.pass(11_000);
+    sites.pass(12_000);
     assert!([2, 3].iter().any(|id| sites.status(*id).copies.is_some()));
     assert_eq!(sites.node(2).raft().term(), Term(2));
 }

@@ -131,11 +131,15 @@ async fn meet_successor<S: StateMachine>(
         let addresses = Vec::from_iter(addresses);
         if !addresses.is_empty() {
             let own = running(node, features);
+            // If both halves lead, the witness has not decided between them.
+            let leads_half = node.witness().is_some_and(|it| it.copies.is_some());
             let found = OnceLock::new();
             survey::finds(transport, addresses, &own.addresses, &|view| {
                 if own.is_succeeded_by(view) {
                     found.get_or_init(|| Cause::Superseded);
-                } else if own.is_contradicted_by(view) && !reaches_leader(node, &node.status()) {
+                } else if own.is_contradicted_by(view)
+                    && (leads_half || !reaches_leader(node, &node.status()))
+                {
                     found.get_or_init(|| Cause::Contradicted);
                 }
                 found.get().is_some()

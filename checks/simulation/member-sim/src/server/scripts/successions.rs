@@ -307,3 +307,29 @@ fn a_fork_by_one_write_does_not_lose_it() {
         cluster.write(&restored[0]).await.map(drop)
     });
 }
+
+#[test]
+fn forked_halves_with_a_record_each_do_not_both_go_on_once_they_meet() {
+    on_halves(false, async |cluster, one, other| {
+        let copy = cluster.world.bucket();
+        copy.replace(cluster.bucket().content());
+        kill(other);
+        cluster.partition(other);
+        for machine in other {
+            machine.flags.borrow_mut().witness = Some(Access(copy.clone()));
+        }
+        start(other).await;
+        let leads = |half: &Half<'_>| {
+            half.iter()
+                .any(|it| it.replica().is_some_and(|it| it.node().status().is_leader()))
+        };
+        require(leads(one) && leads(other), "both halves lead")?;
+        cluster.write(&one[0]).await?;
+        sleep(WHILE / 4).await;
+        cluster.partition(&[]);
+        sleep(WHILE).await;
+        require(!leads(one) || !leads(other), "a half stops")?;
+        kill(other);
+        Ok(())
+    });
+}

@@ -51,11 +51,18 @@ enum Load {
 /// Hangs the disks of these members of the leader's half, and cuts that half off.
 async fn hang_and_cut(cluster: &Cluster<'_>, hung: std::ops::Range<usize>, load: Load) -> Script {
     let [leading, other] = halves(cluster);
-    leading[hung].iter().for_each(|machine| machine.hang(true));
+    leading[hung.clone()]
+        .iter()
+        .for_each(|machine| machine.hang(true));
     if load == Load::Busy {
         let _ = tokio::time::timeout(ELECTION / 10, cluster.write(&leading[0])).await;
     }
     cluster.partition(&leading);
+    // A leader can test only its own disk. It finds a follower's fault with the next write.
+    if load == Load::Idle && hung.start > 0 {
+        sleep(2 * ELECTION).await;
+        assert!(cluster.write(&leading[0]).await.is_err());
+    }
     outage(cluster, &other[0]).await;
     leading.iter().for_each(|machine| machine.hang(false));
     cluster.check().await?;
