@@ -175,6 +175,8 @@ async fn a_log_that_fails_ends_the_node_although_its_machine_hangs() {
     let open: OpenSum = Box::new(|disk| {
         let mut machine = open(disk)?;
         machine.eager = true;
+        // The job may begin before the first command, which must still be applied.
+        machine.has_room.store(true, Ordering::SeqCst);
         Ok(machine)
     });
     let (node, running) = start_with_short_timeout(Some(disk), &dir, open).await;

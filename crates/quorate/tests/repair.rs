@@ -105,6 +105,10 @@ impl Cluster {
         for id in 1..=3 {
             cluster.start_member(id).await.unwrap();
         }
+        // A member that connects late would get a snapshot, and could restore a lost state from its staging file.
+        for id in 1..=3 {
+            within(cluster.node(id).wait_for(|now| now.applied >= Index(1))).await;
+        }
         compact_past(&[1, 2, 3].map(|id| cluster.node(id)), Index(1), ADD).await;
         cluster
     }
