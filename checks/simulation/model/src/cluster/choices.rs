@@ -155,7 +155,15 @@ pub(super) fn possible(tables: &Tables, rules: &Rules, state: &State) -> Vec<(u3
         let arriving = arriving.map(|id| Stimulus::Deliver(*id));
         let mut own = stimuli(node, &others, ghost, rules);
         if node.raft.role() == RoleKind::Leader && !ghost.witnesses.is_empty() {
-            own.extend([Stimulus::Renew, Stimulus::Resign]);
+            own.push(Stimulus::Renew);
+            // Without a cover to open, resigning is like losing the quorum.
+            if ghost
+                .witnesses
+                .iter()
+                .any(|it| it.1.cover.term == node.raft.term())
+            {
+                own.push(Stimulus::Resign);
+            }
             // A write that was computed from an earlier version can have no effect.
             let is_current = |parcel: &Parcel| matches!(&parcel.what, What::Record(it) if parcel.to == at && ghost.witnesses.contains(it));
             for id in state
