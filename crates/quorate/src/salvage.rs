@@ -42,6 +42,7 @@ use crate::data_dir::boots::Boots;
 pub use crate::data_dir::files::SET_ASIDE;
 use crate::data_dir::identity::{Identity, is_bad_sector};
 use crate::data_dir::kind::Kind;
+use crate::data_dir::replace::{put_back, set_spare_aside};
 use crate::error::{Fatal, StartError};
 use crate::group::log_reader::{self, CommittedEntry};
 use crate::group::log_scrub::LogDamage;
@@ -242,6 +243,7 @@ pub fn salvage_on<S: StateMachine>(
         return Err(SalvageError::NotConfirmed { found, named });
     }
     let cannot_write = || StartError::io(format!("write to {}", dir.display()));
+    set_spare_aside(disk.clone()).map_err(cannot_write())?;
     let marker = marker.unwrap_or(Marker::new(
         cluster,
         report.applied.is_none() || report.is_partial,
@@ -301,7 +303,7 @@ fn examine<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     partial: Option<&mut (dyn Partial + '_)>,
 ) -> Result<Examined, SalvageError> {
-    crate::data_dir::replace::put_back(&**disk)?;
+    put_back(&**disk)?;
     let marker = Marker::read(&**disk, dir)?;
     let damaged = Arc::new(SetAside {
         disk: disk.clone(),

@@ -205,6 +205,18 @@ async fn behind(dir: &Path) {
     fs::write(dir.join("sum"), saved).unwrap();
 }
 
+#[tokio::test]
+async fn a_salvage_sets_the_spare_aside() {
+    let dir = TempDir::new();
+    let dir = dir.path();
+    behind(dir).await;
+    fs::write(dir.join("store.spare"), "earlier").unwrap();
+    fs::write(dir.join("boots"), "corrupt").unwrap();
+    salvaged_sum(dir).await;
+    assert!(!dir.join("store.spare").exists());
+    assert_eq!(fs::read(dir.join("unsalvaged-store.spare")).unwrap(), b"earlier");
+}
+
 async fn salvaged_sum(dir: &Path) -> u64 {
     let cluster = salvage::salvage(dir, CLUSTER, &["sum"], Sum::open)
         .unwrap()

@@ -15,8 +15,7 @@ use std::time::Duration;
 use quorate::{LogScrubPosition, MetricsText};
 use quorate_admin::repair::{MemberScrubbed, Scrub};
 use quorate_admin::{Id, Millis};
-use quorate_base::disk::OUTVOTED;
-use quorate_base::{Damage, Disk, Index, StateMachine};
+use quorate_base::{Damage, Disk, DiskFile, Index, StateMachine};
 use quorate_kv::{Kv, ScrubPosition, ScrubStep, Scrubber};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
@@ -306,10 +305,7 @@ impl<'a> Pass<'a> {
             let max_bytes = self.rate().clamp(STEP_BYTES, STORE_STEP_BYTES);
             let shrink = self.cluster.options.shrink;
             let max_bytes = shrink.limit("scrub.store", max_bytes, 64 << 10..=1 << 20);
-            let disk = repairs.history.disk();
-            let step =
-                quorate_env::spawn_blocking(move || step(&scrubber, disk.as_deref(), &from, max_bytes)).await;
-            match step.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
+            match self.step_store(scrubber, from, max_bytes).await? {
                 // A snapshot has replaced the store.
                 Ok(None) => {}
                 Ok(Some(ScrubStep {
@@ -318,10 +314,15 @@ impl<'a> Pass<'a> {
                     contradicted,
                     ..
                 })) => {
-                    self.damage.extend(
-                        contradicted
-                            .map(|at| format!("revision {at} differs in the replaced store, which is kept")),
-                    );
+                    if let Some(revision) = contradicted {
+                        tracing::error!(
+                            revision,
+                            "the store differs from the one that it has replaced, so either is wrong: see `quorate diff`"
+                        );
+                        self.damage.push(format!(
+                            "revision {revision} differs in the replaced store, which is kept"
+                        ));
+                    }
                     if let Some(next) = &next {
                         let saved_position = Some(next.to_bytes());
                         repairs
@@ -343,6 +344,31 @@ impl<'a> Pass<'a> {
                     return Ok((!is_repaired).then(|| damage.to_string()));
                 }
             }
+        }
+    }
+
+    /// One [`step`], which keeps a spare that contradicts the store.
+    async fn step_store(
+        &self,
+        scrubber: Scrubber,
+        from: ScrubPosition,
+        max_bytes: u64,
+    ) -> Result<io::Result<Option<ScrubStep>>, Error> {
+        let compare = move |spare| step(&scrubber, spare, &from, max_bytes);
+        let differs = |step: &Option<ScrubStep>| step.as_ref().is_some_and(|it| it.contradicted.is_some());
+        let disk = self.cluster.repairs().history.disk();
+        let first = quorate_env::spawn_blocking(move || {
+            let spare = disk.and_then(|disk| disk.open(SPARE, false).ok());
+            (compare(spare), compare)
+        });
+        match first.await {
+            // The spare may have been replaced since, so the node repeats the step while it prevents that.
+            Ok((Ok(step), compare)) if differs(&step) => {
+                let repeated = self.cluster.node().compare_spare(compare, differs);
+                repeated.await.ok_or(Error::Stopped)
+            }
+            Ok((step, _)) => Ok(step),
+            Err(panic) => Ok(Err(io::Error::other(panic))),
         }
     }
 
@@ -384,29 +410,16 @@ impl<'a> Pass<'a> {
 /// One step of the store. It reads for longer if it took long to begin, so that it gets ahead on any disk.
 fn step(
     scrubber: &Scrubber,
-    disk: Option<&dyn Disk>,
+    spare: Option<Arc<dyn DiskFile>>,
     from: &ScrubPosition,
     max_bytes: u64,
 ) -> io::Result<Option<ScrubStep>> {
     let (called, mut deadline) = (Instant::now(), None);
-    let spare = disk.and_then(|disk| disk.open(SPARE, false).ok());
-    let step = scrubber.step_beside(spare, from, |bytes| {
+    scrubber.step_beside(spare, from, |bytes| {
         let now = Instant::now();
         bytes >= max_bytes
             || now >= *deadline.get_or_insert(now + (now - called).clamp(STEP_TIME, STEP_TIME * 4))
-    })?;
-    if let Some((disk, revision)) = disk.zip(step.as_ref().and_then(|it| it.contradicted)) {
-        // The flusher may be keeping a store meanwhile, under the lowest free number.
-        let file = format!("store{OUTVOTED}{}", now_millis());
-        tracing::error!(
-            revision,
-            file,
-            "the store differs from the one that it has replaced, so either is wrong: see `quorate diff`"
-        );
-        disk.rename(SPARE, &file)?;
-        disk.sync_dir()?;
-    }
-    Ok(step)
+    })
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 //! The server's store and the library's checkpoint are each one file, which is replaced by a rename. [`StateDisk`] is
 //! the disk that the whole node uses. It moves the old file out of the way of that rename, so the machines need no
 //! rules of their own, and readers keep their open file. It also sees every write, so the spare gives way before
-//! anything finds the disk full.
+//! anything finds the disk full. Each replica of many groups has one too, on top of its host's, which frees the space for all.
 //!
 //! | File | Meaning |
 //! | --- | --- |
@@ -16,20 +16,23 @@
 
 mod disk;
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::disk::{is_full, keep_outvoted};
-use quorate_base::{Damage, Disk, LogId, StateMachine};
+use quorate_base::{Damage, Disk, DiskFile, LogId, StateMachine};
 use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 
-use super::files::{SPARE_SEGMENT, is_held_segment, is_segment};
+use super::files::{SET_ASIDE, SPARE_SEGMENT, is_held_segment, is_segment};
 use super::placeholders::{self, Placeholders};
 use crate::error::StartError;
+use crate::groups::dispute;
+use crate::groups::files::{Owner, prefix, split_owner};
 
 /// The names of one kind of state.
 struct Names {
@@ -62,14 +65,31 @@ const MAX_FLUSH_JOBS: usize = 8;
 #[derive(Clone, Debug)]
 pub(crate) struct StateDisk {
     disk: Arc<dyn Disk>,
-    placeholders: Arc<Placeholders>,
+    own: Arc<Own>,
+}
+
+/// What concerns one state.
+#[derive(Debug)]
+struct Own {
+    /// `None` for group 0.
+    replica: Option<Owner>,
+    placeholders: Placeholders,
     /// What the next rename onto the state's file displaces. At other times, such a rename only updates the state.
-    outgoing: Arc<Mutex<Option<Outgoing>>>,
-    is_disputed: Arc<AtomicBool>,
+    outgoing: Mutex<Option<Outgoing>>,
+    /// The spare differs from the state, and has not been renamed yet.
+    is_contradicted: AtomicBool,
+    host: Arc<Host>,
+}
+
+/// What all states in a directory share.
+#[derive(Debug, Default)]
+struct Host {
+    /// The [`Own::replica`] of each disputed state.
+    disputed: Mutex<BTreeSet<Option<Owner>>>,
     /// Held while a spare is deleted.
-    deleting: Arc<Mutex<()>>,
+    deleting: Mutex<()>,
     /// How many spares were deleted.
-    deleted: Arc<AtomicU64>,
+    deleted: AtomicU64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -90,35 +110,65 @@ impl Drop for Replacement<'_> {
 
 impl StateDisk {
     pub(crate) fn new(disk: Arc<dyn Disk>) -> StateDisk {
-        StateDisk {
-            placeholders: Arc::new(Placeholders::new(disk.clone())),
-            disk,
-            outgoing: Arc::default(),
-            is_disputed: Arc::default(),
-            deleting: Arc::default(),
-            deleted: Arc::default(),
-        }
+        StateDisk::on(Arc::default(), None, disk)
+    }
+
+    /// The disk of one of many groups. `files` must write through `self`.
+    pub(crate) fn for_replica(&self, replica: Owner, files: Arc<dyn Disk>) -> StateDisk {
+        StateDisk::on(self.own.host.clone(), Some(replica), files)
+    }
+
+    fn on(host: Arc<Host>, replica: Option<Owner>, disk: Arc<dyn Disk>) -> StateDisk {
+        let own = Arc::new(Own {
+            replica,
+            placeholders: Placeholders::new(disk.clone()),
+            outgoing: Mutex::default(),
+            is_contradicted: AtomicBool::default(),
+            host,
+        });
+        StateDisk { disk, own }
+    }
+
+    pub(crate) fn is_replica(&self) -> bool {
+        self.own.replica.is_some()
+    }
+
+    fn recorded_disposal(&self) -> Disposal {
+        let is_disputed = if self.is_replica() {
+            dispute::is_recorded(&*self.disk).unwrap_or(true)
+        } else {
+            HistoryFile::may_be_disputed(&*self.disk)
+        };
+        Disposal::of(is_disputed, false)
     }
 
     /// The disk for a tool that writes to the directory of a stopped member.
     pub(crate) fn offline(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
         let states = StateDisk::new(disk);
-        states.note(Disposal::of(HistoryFile::may_be_disputed(&*states.disk), false));
+        states.note(states.recorded_disposal());
         Arc::new(states)
     }
 
     /// Completes or undoes what a crash has interrupted. Call this before anything is written.
     pub(crate) fn recover(&self) {
-        let disposal = Disposal::of(HistoryFile::may_be_disputed(&*self.disk), false);
+        let disposal = self.recorded_disposal();
         self.note(disposal);
-        if let Err(error) = self.settle(disposal).and_then(|()| self.placeholders.recover()) {
+        if let Err(error) = self
+            .settle(disposal)
+            .and_then(|()| self.own.placeholders.recover())
+        {
             tracing::warn!(%error, "cannot rename the files of an interrupted snapshot or salvage");
         }
     }
 
     /// Protects the spare from the moment of a dispute, since the flusher may be busy for a long time.
     pub(crate) fn note(&self, disposal: Disposal) {
-        self.is_disputed.store(disposal == Disposal::Keep, SeqCst);
+        let mut disputed = lock(&self.own.host.disputed);
+        if disposal == Disposal::Keep {
+            disputed.insert(self.own.replica);
+        } else {
+            disputed.remove(&self.own.replica);
+        }
     }
 
     /// Prepares for [`StateMachine::restore`].
@@ -128,8 +178,9 @@ impl StateDisk {
         disposal: Disposal,
     ) -> io::Result<Replacement<'_>> {
         let files = self.disk.list()?;
-        // A disputed state may have no file yet.
-        if self.keeps(disposal) || STATES.iter().any(|names| has(&files, names.current)) {
+        // A disputed state may have no file yet, and most small replicas have none.
+        if self.keeps(disposal) || self.is_replica() || STATES.iter().any(|names| has(&files, names.current))
+        {
             flush(machine)?;
         }
         let outgoing = if machine.applied() == LogId::ZERO {
@@ -150,6 +201,8 @@ impl StateDisk {
             Outgoing::State(_) if has(&disk.list()?, names.current) => {
                 self.rename_durably(names.current, names.old)?;
             }
+            // Only a rejoin fills an empty spare.
+            _ if self.is_replica() => {}
             _ => match disk.open(names.spare, true) {
                 Err(error) if !is_full(&error) => return Err(error),
                 _ => {}
@@ -163,41 +216,80 @@ impl StateDisk {
 
     /// Deletes the spare, keeps it for the operator, or leaves it.
     pub(crate) fn settle(&self, disposal: Disposal) -> io::Result<()> {
+        self.keep_contradicted()?;
         let files = self.disk.list()?;
+        self.settle_spare(&files, disposal)?;
+        for names in STATES.iter().filter(|names| has(&files, names.old)) {
+            if has(&files, names.current) {
+                self.retire(names.old, names, disposal)?;
+            } else {
+                self.rename_durably(names.old, names.current)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The segments come first: after a crash, only the spare's state can show again that they must be kept.
+    fn settle_spare(&self, files: &[String], disposal: Disposal) -> io::Result<()> {
         for file in files.iter().filter(|file| is_held_segment(file, SPARE_SEGMENT)) {
             if self.keeps(disposal) {
-                self.placeholders.keep(file)?;
+                self.own.placeholders.keep(file)?;
             } else if disposal == Disposal::Delete {
                 self.remove_spare(file)?;
             }
         }
         for names in &STATES {
-            if has(&files, names.spare) {
+            if has(files, names.spare) {
                 if self.keeps(disposal) {
                     self.keep(names.spare, names)?;
                 } else if disposal == Disposal::Delete && self.remove_spare(names.spare)? {
                     tracing::info!(file = names.spare, "deleted the spare: the state is confirmed");
                 }
             }
-            if has(&files, names.old) {
-                if has(&files, names.current) {
-                    self.retire(names.old, names, disposal)?;
-                } else {
-                    self.rename_durably(names.old, names.current)?;
-                }
-            }
+        }
+        Ok(())
+    }
+
+    /// Keeps the spare and its segments for the operator if it `differs` from the state. It does not give way meanwhile.
+    pub(crate) fn keep_spare_if(
+        &self,
+        differs: impl FnOnce(Option<Arc<dyn DiskFile>>) -> bool,
+    ) -> io::Result<()> {
+        let was_contradicted = {
+            let _deleting = lock(&self.own.host.deleting);
+            self.own.is_contradicted.swap(true, SeqCst)
+        };
+        let spare = STATES
+            .iter()
+            .find_map(|names| self.disk.open(names.spare, false).ok());
+        self.own
+            .is_contradicted
+            .store(differs(spare) || was_contradicted, SeqCst);
+        self.keep_contradicted()
+    }
+
+    /// After an error, this is repeated before anything can replace or delete the spare.
+    fn keep_contradicted(&self) -> io::Result<()> {
+        if self.own.is_contradicted.load(SeqCst) {
+            self.settle_spare(&self.disk.list()?, Disposal::Keep)?;
+            self.own.is_contradicted.store(false, SeqCst);
         }
         Ok(())
     }
 
     /// Makes the log a part of the spare. A damaged state cannot flush, so some of its writes may be only there.
     pub(crate) fn hold_log(&self) -> io::Result<()> {
-        self.placeholders.hold_log()
+        if self.is_replica() {
+            // Its log is the host's.
+            return Ok(());
+        }
+        self.own.placeholders.hold_log()
     }
 
     /// Takes over the damaged state after its repair has ended. A state that `was_missing` is blank or outdated, and so
     /// does not take the place of a spare.
     pub(crate) fn retire_damaged(&self, disposal: Disposal, was_missing: bool) -> io::Result<()> {
+        self.keep_contradicted()?;
         for names in &STATES {
             let yields = disposal == Disposal::Spare && was_missing && self.has_data(names.spare)?;
             if !yields && self.has_data(names.damaged)? {
@@ -216,10 +308,16 @@ impl StateDisk {
     }
 
     fn keeps(&self, disposal: Disposal) -> bool {
-        disposal == Disposal::Keep || self.is_disputed.load(SeqCst)
+        disposal == Disposal::Keep || self.is_disputed(self.own.replica)
+    }
+
+    fn is_disputed(&self, replica: Option<Owner>) -> bool {
+        lock(&self.own.host.disputed).contains(&replica)
     }
 
     fn keep(&self, file: &str, names: &Names) -> io::Result<()> {
+        // A deletion may have begun before the dispute.
+        drop(lock(&self.own.host.deleting));
         if self.has_data(file)? {
             self.with_space(|| keep_outvoted(&*self.disk, file, names.current))?;
             tracing::warn!(
@@ -233,38 +331,47 @@ impl StateDisk {
     /// Repeats an operation that has found the disk full, after deleting an undisputed spare.
     fn with_space<T>(&self, operation: impl Fn() -> io::Result<T>) -> io::Result<T> {
         // Another thread may find the disk full too, and delete the spare first.
-        let deleted = self.deleted.load(SeqCst);
+        let deleted = self.own.host.deleted.load(SeqCst);
         match operation() {
-            Err(error) if is_full(&error) && self.give_way()? > deleted => operation(),
+            Err(error) if is_full(&error) && !self.is_replica() && self.give_way()? > deleted => operation(),
             done => done,
         }
     }
 
-    /// Deletes the undisputed spares. Returns how many have given way so far.
+    /// Deletes the undisputed spares of all groups. Returns how many have given way so far.
     #[cold]
     fn give_way(&self) -> io::Result<u64> {
-        let _deleting = self.deleting.lock().unwrap_or_else(PoisonError::into_inner);
-        let files = self.disk.list()?;
-        let is_spare = |name: &str| {
-            STATES.iter().any(|names| names.spare == name) || is_held_segment(name, SPARE_SEGMENT)
+        let _deleting = lock(&self.own.host.deleting);
+        let files = BTreeSet::from_iter(self.disk.list()?);
+        let gives_way = |name: &str| match split_owner(name) {
+            // A replica that is not open yet has noted nothing.
+            Some((replica, name)) => {
+                is_spare(name)
+                    && !self.is_disputed(Some(replica))
+                    && !files.contains(&(prefix(replica) + dispute::FILE))
+            }
+            None => {
+                (is_spare(name) || is_held_segment(name, SPARE_SEGMENT))
+                    && !self.is_disputed(None)
+                    && !self.own.is_contradicted.load(SeqCst)
+            }
         };
-        for name in files
-            .iter()
-            .filter(|name| is_spare(name) && !self.is_disputed.load(SeqCst))
-        {
-            self.remove_spare(name)?;
-            self.deleted.fetch_add(1, SeqCst);
+        let mut count = 0;
+        for name in files.iter().filter(|name| gives_way(name)) {
+            remove_if_present(self, name)?;
+            count += 1;
             tracing::info!(file = name, "deleted the spare: its disk space is needed");
         }
-        Ok(self.deleted.load(SeqCst))
+        if count > 0 {
+            self.disk.sync_dir()?;
+        }
+        Ok(self.own.host.deleted.fetch_add(count, SeqCst) + count)
     }
 
     /// Returns false if another thread was first.
     fn remove_spare(&self, name: &str) -> io::Result<bool> {
-        match self.remove(name) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
-            removed => removed.and_then(|()| self.disk.sync_dir()).map(|()| true),
-        }
+        let was_present = remove_if_present(self, name)?;
+        self.disk.sync_dir().map(|()| was_present)
     }
 
     fn has_data(&self, name: &str) -> io::Result<bool> {
@@ -277,8 +384,40 @@ impl StateDisk {
     }
 
     fn outgoing(&self) -> MutexGuard<'_, Option<Outgoing>> {
-        self.outgoing.lock().unwrap_or_else(PoisonError::into_inner)
+        lock(&self.own.outgoing)
     }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Whether this is the name of a spare state, which any thread may delete at any time.
+pub(crate) fn is_spare(name: &str) -> bool {
+    STATES.iter().any(|names| names.spare == name)
+}
+
+/// Returns whether the file existed.
+pub(crate) fn remove_if_present(disk: &dyn Disk, name: &str) -> io::Result<bool> {
+    match disk.remove(name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        removed => removed.map(|()| true),
+    }
+}
+
+/// The first step of a salvage. The salvaged state need not descend from the spare, so a difference would mean nothing.
+/// The spare may also have what the salvage loses, so it must no longer give way.
+pub(crate) fn set_spare_aside(disk: Arc<dyn Disk>) -> io::Result<()> {
+    let states = StateDisk::new(disk.clone());
+    let disposal = states.recorded_disposal();
+    states.note(disposal);
+    states.settle(disposal)?;
+    for names in &STATES {
+        if states.has_data(names.spare)? {
+            disk.rename(names.spare, &format!("{SET_ASIDE}{}", names.spare))?;
+        }
+    }
+    disk.sync_dir()
 }
 
 /// Undoes a replacement that a crash has interrupted, for a tool that opens the state of a stopped member. It also

@@ -19,7 +19,7 @@ use crate::group::driver::Slice;
 use crate::group::mailbox::Reply;
 use crate::group::membership::Membership;
 use crate::group::raft_state::RaftState;
-use crate::host::flusher::Flushed;
+use crate::host::flusher::{Flushed, SpareFn};
 use crate::host::work::Report;
 use crate::repair::{Audit, CompareError};
 
@@ -61,6 +61,7 @@ pub(crate) enum Request<S: StateMachine> {
     RaftState(oneshot::Sender<Result<RaftState, ReadError>>),
     Checkpoint(CheckpointReply),
     Compare(CompareReply),
+    Spare(SpareFn),
     /// It is answered once the witness's status reflects a new check.
     CheckWitness(oneshot::Sender<()>),
     Transfer(Option<NodeId>),
@@ -90,6 +91,7 @@ impl<S: StateMachine> Request<S> {
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
             | Request::CacheOverflow(_)
+            | Request::Spare(_)
             | Request::Shutdown => false,
         }
     }
@@ -121,6 +123,7 @@ impl<S: StateMachine> Request<S> {
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
             | Request::CacheOverflow(_)
+            | Request::Spare(_)
             | Request::Shutdown => {}
         }
     }

@@ -6,9 +6,9 @@ use std::io;
 
 use quorate_base::{Disk, StateMachine};
 
-const FILE: &str = "quorate-disputed";
+pub(crate) const FILE: &str = "quorate-disputed";
 
-fn is_recorded(disk: &dyn Disk) -> io::Result<bool> {
+pub(crate) fn is_recorded(disk: &dyn Disk) -> io::Result<bool> {
     Ok(disk.list()?.iter().any(|name| name == FILE))
 }
 

@@ -9,11 +9,17 @@ use quorate_base::disk::OUTVOTED;
 use quorate_base::{Damage, Disk, DiskFile, GroupId, NodeId};
 use quorate_node::repair::{LEDGER, Ledger};
 
+use crate::data_dir::replace::{StateDisk, is_spare, remove_if_present};
+
+/// A group, and the ID of its replica.
+pub(crate) type Owner = (GroupId, NodeId);
+
 /// The files of all replicas.
 #[derive(Debug)]
 pub(super) struct Files {
-    disk: Arc<dyn Disk>,
-    /// Their names. Listing the directory for each replica would take quadratic time.
+    disk: StateDisk,
+    /// Their names. Listing the directory for each replica would take quadratic time. A spare stays listed after it
+    /// has given way.
     names: Mutex<BTreeSet<String>>,
 }
 
@@ -21,31 +27,32 @@ pub(super) struct Files {
 #[derive(Debug)]
 pub(super) struct ReplicaDisk {
     files: Arc<Files>,
-    owner: (GroupId, NodeId),
+    owner: Owner,
 }
 
-fn prefix((group, replica): (GroupId, NodeId)) -> String {
+pub(crate) fn prefix((group, replica): Owner) -> String {
     format!("group-{}.{}-", group.0, replica.0)
 }
 
-fn owner_of(name: &str) -> Option<(GroupId, NodeId)> {
+/// The replica that a file belongs to, and its name there.
+pub(crate) fn split_owner(name: &str) -> Option<(Owner, &str)> {
     let (group, replica) = name.strip_prefix("group-")?.split_once('-')?.0.split_once('.')?;
     let owner = (GroupId(group.parse().ok()?), NodeId(replica.parse().ok()?));
-    name.starts_with(&prefix(owner)).then_some(owner)
+    Some((owner, name.strip_prefix(&prefix(owner))?))
 }
 
 impl Files {
     /// Removes the files of replicas that are not in the log. A crash during a creation or a deletion leaves such
     /// files.
     pub(super) fn open(
-        disk: Arc<dyn Disk>,
+        disk: StateDisk,
         is_in_log: impl Fn(GroupId, NodeId) -> bool,
     ) -> io::Result<Arc<Files>> {
         let mut names = BTreeSet::new();
         let mut has_removed = false;
         for name in disk.list()? {
-            match owner_of(&name) {
-                Some((group, replica)) if is_in_log(group, replica) => drop(names.insert(name)),
+            match split_owner(&name) {
+                Some(((group, replica), _)) if is_in_log(group, replica) => drop(names.insert(name)),
                 Some(_) if !name.contains(OUTVOTED) => {
                     disk.remove(&name)?;
                     has_removed = true;
@@ -71,13 +78,18 @@ impl Files {
 }
 
 impl ReplicaDisk {
+    /// The disk for the replica's machine and flusher, which must share it.
+    pub(super) fn state_disk(self: &Arc<Self>) -> StateDisk {
+        self.files.disk.for_replica(self.owner, self.clone())
+    }
+
     /// Removes all files but outvoted states, which only an operator deletes. That need not be durable, since the next
     /// start would remove them again.
     pub(super) fn clear(&self) -> io::Result<()> {
         self.list()?
             .iter()
             .filter(|name| !name.contains(OUTVOTED))
-            .try_for_each(|name| self.remove(name))
+            .try_for_each(|name| remove_if_present(self, name).map(drop))
     }
 
     /// Renames all files to those of another replica, durably.
@@ -96,7 +108,7 @@ impl ReplicaDisk {
         ledger.open(damage);
         ledger.save(self)?;
         for name in self.list()? {
-            if name != LEDGER && !name.starts_with(ASIDE) {
+            if name != LEDGER && !is_spare(&name) && !name.starts_with(ASIDE) {
                 self.rename(&name, &format!("{ASIDE}{nonce:x}-{name}"))?;
             }
         }
@@ -151,9 +163,9 @@ impl Disk for ReplicaDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         let full = self.existing(name)?;
-        self.files.disk.remove(&full)?;
+        let was_present = remove_if_present(&self.files.disk, &full)?;
         self.files.names().remove(&full);
-        Ok(())
+        was_present.then_some(()).ok_or(io::ErrorKind::NotFound.into())
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -162,5 +174,35 @@ impl Disk for ReplicaDisk {
 
     fn is_shared(&self) -> bool {
         true
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_base::DamageKind;
+    use quorate_testkit::disk::MemDisk;
+
+    use super::*;
+
+    #[test]
+    fn a_replica_does_not_miss_a_spare_that_has_given_way_to_the_log_or_another_replica() {
+        for is_log in [false, true] {
+            let medium = MemDisk::of(&[("group-1.1-checkpoint.spare".to_owned(), vec![1; 64 << 10])].into());
+            medium.set_capacity(Some(96 << 10));
+            let host = StateDisk::new(medium.shared());
+            let files = Files::open(host.clone(), |_, _| true).unwrap();
+            let [owner, other] = [1, 2].map(|group| files.of(GroupId(group), NodeId(1)));
+            let writer = if is_log { host } else { other.state_disk() };
+            writer
+                .open("data", true)
+                .unwrap()
+                .write_at(0, &vec![2; 64 << 10])
+                .unwrap();
+            owner
+                .set_aside(Damage::new(DamageKind::Corrupt, "injected"), 0)
+                .unwrap();
+            owner.clear().unwrap();
+            assert!(owner.list().unwrap().is_empty());
+        }
     }
 }

@@ -20,7 +20,7 @@ pub(crate) mod dispute;
 mod drain;
 pub(crate) mod error;
 pub(crate) mod events;
-mod files;
+pub(crate) mod files;
 mod inspect;
 mod moves;
 pub(crate) mod recovery;

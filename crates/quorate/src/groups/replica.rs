@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
 
 use quorate_base::{Damage, DamageKind, Disk, GroupId, Index, NodeId, StateMachine};
+use quorate_node::displaced::Disposal;
 use quorate_node::event::MachineOp;
 use quorate_node::groups::{Hosted, Label};
 use quorate_node::{Boot, BootError, Node};
@@ -22,6 +23,7 @@ use super::slots::{Slot, Slots};
 use crate::builder::Tuning;
 use crate::config::Config;
 use crate::data_dir::repairs::MachineDisk;
+use crate::data_dir::replace::StateDisk;
 use crate::error::{Fatal, StartError};
 use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Seat, Sharing};
 use crate::group::handle::{Ending, Handle, Hosting, Shared};
@@ -85,6 +87,7 @@ struct Opened<S> {
     machine: S,
     first: Vec<MachineOp>,
     is_disputed: bool,
+    states: StateDisk,
 }
 
 /// What remains of a replica after its driver has ended.
@@ -258,11 +261,13 @@ impl<S: StateMachine> Host<S> {
         disk: Arc<ReplicaDisk>,
     ) -> Result<Box<Opened<S>>, OpenError> {
         let _runtime = self.runtime.enter();
+        let states = disk.state_disk();
+        states.recover();
         // An only voter, such as the source of a recovery, has no peer to rebuild its state from.
         let can_replay = self.tuning.repair_limit.count > 0
             && !boot.has_other_voter(label.id())
             && boot.base() == Index::ZERO;
-        let mut machine = match self.open_machine(group, label, &mut boot, &disk) {
+        let mut machine = match self.open_machine(group, label, &mut boot, &disk, &states) {
             Err(OpenError {
                 damage: Some(damage), ..
             }) if can_replay && damage.kind() != DamageKind::Diverged => {
@@ -273,7 +278,7 @@ impl<S: StateMachine> Host<S> {
                     damage: None,
                 })?;
                 self.metrics.repairs_started.add(1);
-                let machine = self.open_machine(group, label, &mut boot, &disk)?;
+                let machine = self.open_machine(group, label, &mut boot, &disk, &states)?;
                 self.metrics.repairs_completed.add(1);
                 machine
             }
@@ -283,6 +288,8 @@ impl<S: StateMachine> Host<S> {
             fatal: Fatal::Machine(format!("cannot keep its disputed state: {error}")),
             damage: None,
         })?;
+        // Setting a state aside ends its dispute.
+        states.note(Disposal::of(is_disputed, false));
         let mut defaults = Hosted::node_config(label.id(), nonce, nonce);
         defaults.lag_bytes = self.tuning.log_budget / BACKLOG_FRACTION;
         let config = node_config(&self.config, self.tuning, defaults);
@@ -292,6 +299,7 @@ impl<S: StateMachine> Host<S> {
             machine,
             first,
             is_disputed,
+            states,
         }))
     }
 
@@ -301,11 +309,14 @@ impl<S: StateMachine> Host<S> {
         group: GroupId,
         label: &Label,
         boot: &mut Boot,
-        disk: &Arc<ReplicaDisk>,
+        disk: &ReplicaDisk,
+        states: &StateDisk,
     ) -> Result<S, OpenError> {
         let limit = self.tuning.repair_limit;
-        let machine_disk =
-            MachineDisk::new(disk.clone(), limit.count > 0 && boot.has_other_voter(label.id()));
+        let machine_disk = MachineDisk::new(
+            Arc::new(states.clone()),
+            limit.count > 0 && boot.has_other_voter(label.id()),
+        );
         let machine = (self.open)(group, machine_disk.clone()).map_err(|error| OpenError {
             fatal: Fatal::Machine(format!("cannot open it: {error}")),
             damage: Damage::of(&error).cloned(),
@@ -340,6 +351,7 @@ impl<S: StateMachine> Host<S> {
             machine,
             first,
             is_disputed,
+            states,
         } = *opened;
         let hosting = Hosting {
             share: self.router.budget.share(),
@@ -383,7 +395,7 @@ impl<S: StateMachine> Host<S> {
         let report = move |done| flushed.inbox.done(Done::Flushed(done));
         let machine = Machine {
             machine,
-            flusher: Flusher::on(lane.clone(), disk.clone(), report),
+            flusher: Flusher::on(lane.clone(), states, report),
             executor: self.executor.clone(),
             runtime: self.runtime.clone(),
             guard,

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use quorate_base::{Disk, GroupId, StateMachine};
+use quorate_base::{GroupId, StateMachine};
 use quorate_node::Boot;
 use quorate_node::groups::{Label, Presence};
 use quorate_node::handshake::AUTOMATIC_LEVEL;
@@ -24,6 +24,7 @@ use super::{Groups, upkeep};
 use crate::checkpoint::Checkpointed;
 use crate::config::Config;
 use crate::data_dir::kind::Kind;
+use crate::data_dir::replace::StateDisk;
 use crate::error::StartError;
 use crate::group::driver::{DirectoryGuard, nanos};
 use crate::host::pool::Pool;
@@ -62,7 +63,11 @@ pub(crate) async fn start<S: StateMachine>(
     let open_catalog = site.in_background(|disk| Checkpointed::open(disk, state));
     let mut opened = site.open(Kind::ManyGroups, open_catalog).await?;
     opened.wal.set_budget(tuning.log_budget);
-    let (disk, dir, lock) = (site.disk.clone(), site.config.data_dir.clone(), site.lock.clone());
+    let (disk, dir, lock) = (
+        site.states.clone(),
+        site.config.data_dir.clone(),
+        site.lock.clone(),
+    );
     let (opened, stored, files, nonce) = blocking(move || {
         let _lock = lock;
         let (stored, files) = read_replicas(&opened.wal, disk, &dir)?;
@@ -192,7 +197,7 @@ impl<S: StateMachine> Drop for Unfinished<'_, S> {
 
 fn read_replicas(
     wal: &Wal,
-    disk: Arc<dyn Disk>,
+    disk: StateDisk,
     dir: &std::path::Path,
 ) -> Result<(Stored, Arc<Files>), StartError> {
     let mut stored = Stored::new();

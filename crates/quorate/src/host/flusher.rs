@@ -21,6 +21,9 @@ use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
 use crate::host::work::catch_task_panic;
 
+/// Work on the files of replaced states. It reports its own result, and must not panic.
+pub(crate) type SpareFn = Box<dyn FnOnce(&StateDisk) + Send>;
+
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {
     /// Runs a job of the state machine.
@@ -74,9 +77,7 @@ pub(crate) enum Flushed<S> {
 /// The driver's end of the queue. What is queued is carried out even after it is dropped.
 pub(crate) struct Flusher<S> {
     lane: Lane,
-    disk: Arc<dyn Disk>,
-    /// `None` for one of many groups. It records no history, so nothing could confirm its state.
-    states: Option<StateDisk>,
+    disk: StateDisk,
     report: Arc<dyn Fn(Flushed<S>) + Send + Sync>,
     /// A restore waits for disk space while this exists.
     waiting: Option<Arc<()>>,
@@ -92,8 +93,7 @@ impl<S: StateMachine> Flusher<S> {
         report: impl Fn(Flushed<S>) + Send + Sync + 'static,
     ) -> std::io::Result<(Flusher<S>, oneshot::Receiver<()>)> {
         let (pool, gone) = Pool::spawn(1, lock)?;
-        let mut flusher = Flusher::on(pool.lane(), Arc::new(disk.clone()), report);
-        flusher.states = Some(disk);
+        let mut flusher = Flusher::on(pool.lane(), disk, report);
         flusher.own_pool = Some(pool);
         // On shared threads it would hold up other groups.
         flusher.waiting = Some(Arc::default());
@@ -103,44 +103,41 @@ impl<S: StateMachine> Flusher<S> {
     /// A flusher on shared threads.
     pub(crate) fn on(
         lane: Lane,
-        disk: Arc<dyn Disk>,
+        disk: StateDisk,
         report: impl Fn(Flushed<S>) + Send + Sync + 'static,
     ) -> Flusher<S> {
         Flusher {
             lane,
             disk,
             report: Arc::new(report),
-            states: None,
             waiting: None,
             own_pool: None,
         }
     }
 
+    pub(crate) fn with_spare(&self, work: SpareFn) {
+        let disk = self.disk.clone();
+        self.lane.put(move || work(&disk));
+    }
+
     pub(crate) fn put(&self, op: FlushOp<S>) {
-        let (disk, states, report) = (self.disk.clone(), self.states.clone(), self.report.clone());
-        if let (
-            Some(states),
+        let (disk, report) = (self.disk.clone(), self.report.clone());
+        match op {
             FlushOp::History(_, disposal)
             | FlushOp::Replace { disposal, .. }
-            | FlushOp::Retire { disposal, .. },
-        ) = (&states, &op)
-        {
-            states.note(*disposal);
+            | FlushOp::Retire { disposal, .. } => disk.note(disposal),
+            FlushOp::Dispute(is_disputed) => disk.note(Disposal::of(is_disputed, false)),
+            FlushOp::Job(_) | FlushOp::Ledger(_) => {}
         }
         let waiting = self.waiting.as_ref().map_or_else(Weak::new, Arc::downgrade);
         self.lane.put_pausing(Box::pin(async move {
-            let flushed = catch_task_panic(async { Ok(carry_out(op, &*disk, states, &waiting).await) });
+            let flushed = catch_task_panic(async { Ok(carry_out(op, &disk, &waiting).await) });
             report(flushed.await.unwrap_or_else(Flushed::Failed));
         }));
     }
 }
 
-async fn carry_out<S: StateMachine>(
-    op: FlushOp<S>,
-    disk: &dyn Disk,
-    states: Option<StateDisk>,
-    waiting: &Weak<()>,
-) -> Flushed<S> {
+async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &Weak<()>) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
@@ -160,19 +157,19 @@ async fn carry_out<S: StateMachine>(
                 // The machine holds on to its damaged state until the repair has ended.
                 return rebuild(machine, (at, level), (expected, disposal == Disposal::Keep), disk);
             }
-            let replacement = states.as_ref().map(|it| it.replace(&mut *machine, disposal));
-            let _replacement = match replacement.transpose() {
-                Ok(replacement) => replacement,
-                Err(error) => return not_restored(machine, at, &error),
-            };
-            let restore = staging::restore(disk, waiting, |staged| match (&states, disposal) {
-                (None, Disposal::Keep) => {
+            let restore = async {
+                if disk.is_replica() && disposal == Disposal::Keep {
                     // The dispute may have begun in this turn, or on a full disk.
-                    dispute::record(disk, true)?;
-                    restore_and_keep(&mut *machine, at, staged)
+                    record_dispute(disk, true)?;
+                    staging::restore(disk, waiting, |staged| {
+                        restore_and_keep(&mut *machine, at, staged)
+                    })
+                    .await
+                } else {
+                    let _replacement = disk.replace(&mut *machine, disposal)?;
+                    staging::restore(disk, waiting, |staged| machine.restore(at, staged)).await
                 }
-                _ => machine.restore(at, staged),
-            });
+            };
             match restore.await {
                 Ok(()) => restored(machine, at),
                 Err(error) => not_restored(machine, at, &error),
@@ -181,26 +178,29 @@ async fn carry_out<S: StateMachine>(
         FlushOp::Retire {
             disposal,
             was_missing,
-        } => Flushed::Retired(states.map_or(Ok(()), |it| it.retire_damaged(disposal, was_missing))),
+        } => Flushed::Retired(disk.retire_damaged(disposal, was_missing)),
         FlushOp::History(file, disposal) => {
             // This comes first, since a confirmation is not repeated once it is saved.
-            let settled = states.map_or(Ok(()), |it| it.settle(disposal));
+            let settled = disk.settle(disposal);
             Flushed::History(file.save(disk).and(settled))
         }
-        FlushOp::Dispute(is_disputed) => Flushed::Dispute(dispute::record(disk, is_disputed)),
+        FlushOp::Dispute(is_disputed) => Flushed::Dispute(record_dispute(disk, is_disputed)),
         FlushOp::Ledger(ledger) => {
             let is_unreadable = ledger
                 .damage()
                 .is_some_and(|it| it.kind() != DamageKind::Diverged);
-            let held = states
-                .filter(|_| is_unreadable)
-                .map_or(Ok(()), |it| it.hold_log());
+            let held = if is_unreadable { disk.hold_log() } else { Ok(()) };
             Flushed::Ledger(ledger.save(disk).and(held))
         }
     }
 }
 
-/// Has the machine itself keep its disputed state, with the calls of a repair.
+/// A dispute keeps the spare, even if the disk has no space for the record.
+fn record_dispute(disk: &StateDisk, is_disputed: bool) -> io::Result<()> {
+    dispute::record(disk, is_disputed).and(disk.settle(Disposal::of(is_disputed, false)))
+}
+
+/// Has the machine itself keep its disputed state, with the calls of a repair. Its files may have any names.
 fn restore_and_keep(machine: &mut impl StateMachine, at: LogId, staged: &mut dyn io::Read) -> io::Result<()> {
     flush(machine)?;
     machine.keep_damaged()?;

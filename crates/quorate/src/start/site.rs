@@ -40,7 +40,7 @@ pub(crate) struct Site {
     pub lock: Option<Arc<DirLock>>,
     pub executor: Spawner,
     /// `disk` with its own type.
-    pub(super) states: StateDisk,
+    pub states: StateDisk,
     /// The same disk, unless it is the application's own.
     pub(super) watched: Option<Arc<WatchedDisk>>,
     pub(super) transport: Arc<dyn Transport>,

@@ -34,6 +34,7 @@ async fn a_corrupt_checkpoint_is_rebuilt() {
     hosts.restart(B).await;
     assert_eq!(repair_of(&hosts, B, G1).await.damage.kind(), DamageKind::Corrupt);
     assert_eq!(hosts.read(B, G1).await, [1]);
+    until(|| hosts.files(B, G1).iter().any(|name| name.ends_with(".spare"))).await;
 }
 
 #[tokio::test]

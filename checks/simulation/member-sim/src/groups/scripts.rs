@@ -5,11 +5,12 @@ mod disputes;
 mod full_disk;
 mod overload;
 mod rollback;
+mod spares;
 
 use std::time::Duration;
 
 use quorate::{NodeId, ReplicaSet};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::events::Past;
 use super::fleet::{AIMED, Fleet};
@@ -139,5 +140,34 @@ fn a_failed_operation_needs_a_fault_that_explains_it() {
         fleet.strike((Event::Move, Target::All), &past).await
     });
     assert!(run.excuses.remove(&Excuse::Preempted).is_some());
+    run.expect_success(0);
+}
+
+#[test]
+fn a_read_that_a_starting_host_has_held_times_out_as_early_as_a_later_one() {
+    let run = World::run(0, async |world| {
+        let fleet = Fleet::new(world);
+        create_group(&fleet, 3).await;
+        fleet.hosts.iter().for_each(Host::kill);
+        let host = &fleet.hosts[0];
+        host.start();
+        while host.groups().is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let read = async || {
+            let began = Instant::now();
+            let read = host.call(SETTLING, async |groups| {
+                groups.get(AIMED).unwrap().read(|_| ()).await
+            });
+            read.await.unwrap().unwrap_err();
+            began.elapsed()
+        };
+        let (held, later) = (read().await, read().await);
+        assert!(
+            held.abs_diff(later) < Duration::from_millis(200),
+            "{held:?} and {later:?}"
+        );
+        Ok(())
+    });
     run.expect_success(0);
 }

@@ -183,24 +183,34 @@ fn only_a_spare_that_contradicts_the_store_is_kept() {
         ("key-0", 2999, true),
         ("other", 3000, true),
     ] {
-        let disk = MemDisk::default();
-        let mut earlier = empty_store(&disk);
-        apply(&mut earlier, put(key, bytes));
-        while let Some(job) = earlier.job(true) {
-            job().unwrap();
-        }
-        drop(earlier);
-        disk.rename("store", SPARE).unwrap();
-        let (kv, mut next) = (flushed_store(&disk), Some(ScrubPosition::default()));
-        while let Some(from) = next {
-            next = step(&kv.scrubber(), Some(&disk), &from, 1).unwrap().unwrap().next;
-        }
-        let files = disk.list().unwrap();
-        assert_eq!(
-            files.iter().any(|it| quorate::files::Role::Kept.includes(it)),
-            is_kept,
-            "{files:?}"
-        );
-        assert_eq!(files.contains(&SPARE.to_owned()), !is_kept);
+        simulate(async |machine| {
+            let other = MemDisk::default();
+            let mut earlier = empty_store(&other);
+            apply(&mut earlier, put(key, bytes));
+            while let Some(job) = earlier.job(true) {
+                job().unwrap();
+            }
+            drop(earlier);
+            let members = Members::new(machine, 1).ready().await;
+            let (member, disk) = (&members[1], members.disk(1));
+            members.propose(put("key-0", 3000)).await;
+            member.node().checkpoint().await.unwrap();
+            let spares = [SPARE, "wal-00000000000000ff.spare"];
+            for name in spares {
+                disk.open(name, true)
+                    .unwrap()
+                    .write_at(0, &other.files()["store"])
+                    .unwrap();
+            }
+            let scrubbed = Pass::new(member, Duration::ZERO).run(None).await.unwrap();
+            assert_eq!(scrubbed.damage.len(), usize::from(is_kept));
+            let has = |name: &str| disk.open(name, false).is_ok();
+            assert_eq!(
+                ["store.outvoted-1", "wal-00000000000000ff.kept"].map(has),
+                [is_kept; 2]
+            );
+            assert_eq!(spares.map(has), [!is_kept; 2]);
+            members.propose(put("later", 1)).await;
+        });
     }
 }

@@ -30,7 +30,7 @@ impl Disk for StateDisk {
 
     fn remove(&self, name: &str) -> io::Result<()> {
         if is_segment(name) || is_held_segment(name, SPARE_SEGMENT) {
-            self.placeholders.remove(name)
+            self.own.placeholders.remove(name)
         } else {
             self.disk.remove(name)
         }

@@ -8,7 +8,7 @@ use quorate_testkit::disk::{Fault, MemDisk};
 use super::*;
 use crate::data_dir::files::KEPT_SEGMENT;
 use crate::testing::TempDir;
-use crate::{Checkpointed, State};
+use crate::{Checkpointed, GroupId, NodeId, State};
 
 /// The last command.
 struct Last(Vec<u8>);
@@ -228,7 +228,7 @@ fn a_history_that_cannot_be_saved_still_tells_a_copy_from_a_dispute() {
     for is_disputed in [false, true] {
         let (medium, mut file) = (MemDisk::default(), HistoryFile::new(1, 1, Default::default()));
         file.save(&*medium.shared()).unwrap();
-        (file.provenance.source, file.provenance.is_disputed) = (Some(crate::NodeId(2)), is_disputed);
+        (file.provenance.source, file.provenance.is_disputed) = (Some(NodeId(2)), is_disputed);
         medium.fail_at(1, Fault::Nothing(io::ErrorKind::StorageFull));
         file.save(&*medium.shared()).unwrap_err();
         assert!(HistoryFile::load(&*medium.shared()).is_err());
@@ -325,4 +325,66 @@ fn an_earlier_log_with_the_same_numbers_is_renamed_as_a_whole() {
         ("2.spare.outvoted-1", "b"),
     ];
     assert_eq!(medium.files(), expected.map(file).into());
+}
+
+#[test]
+fn a_contradicted_spare_is_kept_with_its_log_after_a_fault_at_any_step() {
+    for nth in 0.. {
+        let mut member = Member::with_spare();
+        for (name, data) in [
+            ("wal-0000000000000001.spare", "log"),
+            ("checkpoint.outvoted-1", "earlier"),
+        ] {
+            quorate_base::disk::replace_file(&member.disk, name, "new", data.as_bytes()).unwrap();
+        }
+        let kept = member.disk.keep_spare_if(|_| {
+            assert_eq!(member.disk.give_way().unwrap(), 0);
+            member.medium.fail_at(nth, Fault::Nothing(io::ErrorKind::Other));
+            true
+        });
+        for seed in 0..16 {
+            let restarted = Member::start(member.medium.after_random_crash(seed));
+            restarted.disk.keep_spare_if(|spare| spare.is_some()).unwrap();
+            restarted.disk.give_way().unwrap();
+            for value in ["first", "log", "earlier"] {
+                assert!(
+                    !restarted.files_with(value).is_empty(),
+                    "{value}, call {nth}, seed {seed}"
+                );
+            }
+        }
+        if kept.is_ok() {
+            assert!(nth > 3, "only {nth} calls");
+            break;
+        }
+        member.disk.give_way().unwrap();
+        member.restore("third", Spare).unwrap();
+        assert_eq!(member.files_with("first"), ["checkpoint.outvoted-2"]);
+        assert_eq!(member.files_with("log"), ["wal-0000000000000001.kept"]);
+        assert_eq!(member.files_with("second"), ["checkpoint.spare"]);
+    }
+}
+
+#[test]
+fn a_spare_that_agrees_still_gives_way() {
+    let disk = Member::with_spare().disk;
+    disk.keep_spare_if(|_| false).unwrap();
+    assert_eq!(disk.give_way().unwrap(), 1);
+}
+
+#[test]
+fn the_spare_of_a_replica_gives_way_unless_its_own_dispute_is_noted_or_recorded() {
+    let names = [
+        "group-1.1-checkpoint.spare",
+        "group-2.1-checkpoint.spare",
+        "group-3.1-checkpoint.spare",
+        "group-3.1-quorate-disputed",
+    ];
+    let medium = MemDisk::of(&names.map(|name| (name.to_owned(), vec![1])).into());
+    let host = StateDisk::new(medium.shared());
+    host.note(Keep);
+    host.for_replica((GroupId(2), NodeId(1)), medium.shared())
+        .note(Keep);
+    assert_eq!(host.give_way().unwrap(), 1);
+    assert_eq!(host.list().unwrap(), names[1..]);
 }

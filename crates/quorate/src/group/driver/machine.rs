@@ -28,7 +28,7 @@ use crate::group::handle::Shared;
 use crate::group::inbox::{CheckpointReply, Done, ReadFn};
 use crate::group::status::Space;
 use crate::host::executor::{Placement, Spawner};
-use crate::host::flusher::{FlushOp, Flusher};
+use crate::host::flusher::{FlushOp, Flusher, SpareFn};
 use crate::host::pool::Lane;
 
 use crate::host::work::{Report, catch_panic};
@@ -403,6 +403,10 @@ impl<S: StateMachine> MachineHost<S> {
         self.opens.push((stream, true));
         // The digest may get this state outvoted. It is then kept as it is on the disk, since it takes no more jobs.
         self.checkpoint(None);
+    }
+
+    pub(crate) fn with_spare(&self, work: SpareFn) {
+        self.flusher.with_spare(work);
     }
 
     pub(crate) fn save_ledger(&self, ledger: Ledger) {

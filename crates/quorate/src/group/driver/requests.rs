@@ -11,33 +11,46 @@ use crate::error::{ChangeError, ChangeRefusal, ProposeError, Reason};
 use crate::group::events::TransferReason;
 use crate::group::inbox::{ChangeReply, ReadFn, Request};
 
-/// The requests to one of many groups that wait until its host admits it.
-pub(super) struct HeldRequests<S: StateMachine>(pub(super) Vec<Request<S>>);
+/// The requests to one of many groups that wait until its host admits it, each with its deadline.
+pub(super) struct HeldRequests<S: StateMachine>(pub(super) Vec<(Nanos, Request<S>)>);
 
 impl<S: StateMachine> Drop for HeldRequests<S> {
     fn drop(&mut self) {
         self.0
             .drain(..)
-            .for_each(|request| request.refuse(Reason::Stopped));
+            .for_each(|(_, request)| request.refuse(Reason::Stopped));
     }
 }
 
 impl<S: StateMachine> Driver<S> {
     /// Steps all requests. Returns the local reads, which do not need the node.
-    pub(super) fn take_requests(&mut self, now: Nanos, mut requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
-        let deadline = now.saturating_add(self.timeout);
+    pub(super) fn take_requests(&mut self, now: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
+        if !self.held.0.is_empty() && !self.must_hold() {
+            for (deadline, request) in std::mem::take(&mut self.held.0) {
+                self.step_requests(now, deadline, vec![request]);
+            }
+        }
+        self.step_requests(now, now.saturating_add(self.timeout), requests)
+    }
+
+    fn is_superseded(&self) -> bool {
+        self.attachment
+            .seat()
+            .is_some_and(|seat| seat.hosted.superseded_by(&self.node).is_some())
+    }
+
+    fn must_hold(&self) -> bool {
+        self.attachment.seat().is_some_and(|seat| !seat.is_admitted) && !self.is_superseded()
+    }
+
+    fn step_requests(&mut self, now: Nanos, deadline: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
         let ahead = self.unapplied();
         let (mut reads, mut confirmations, mut local) = (Vec::new(), Vec::new(), Vec::new());
-        let seat = self.attachment.seat();
-        let is_superseded = seat.is_some_and(|seat| seat.hosted.superseded_by(&self.node).is_some());
-        let must_wait = seat.is_some_and(|seat| !seat.is_admitted) && !is_superseded;
-        if !must_wait && !self.held.0.is_empty() {
-            requests.splice(..0, std::mem::take(&mut self.held.0));
-        }
+        let (is_superseded, must_wait) = (self.is_superseded(), self.must_hold());
         for request in requests {
             match request {
                 Request::Propose { .. } | Request::Read(_) | Request::Confirm(..) if must_wait => {
-                    self.held.0.push(request)
+                    self.held.0.push((deadline, request))
                 }
                 Request::Propose { .. } | Request::Read(_) | Request::Confirm(..) if is_superseded => {
                     request.refuse(Reason::Stopped)
@@ -78,6 +91,7 @@ impl<S: StateMachine> Driver<S> {
                 Request::RaftState(reply) => drop(reply.send(Ok(self.raft_state()))),
                 Request::Checkpoint(reply) => self.machine.checkpoint(Some(reply)),
                 Request::Compare(reply) => self.request_comparison(reply),
+                Request::Spare(work) => self.machine.with_spare(work),
                 Request::Transfer(to) => self.request_transfer(now, to),
                 Request::LeaveFullDisk(to) => {
                     let to = self.attachment.member_id(self.node.raft().config(), to);

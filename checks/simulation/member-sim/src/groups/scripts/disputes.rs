@@ -14,9 +14,9 @@ use crate::world::{Countdown, Tree, World, lock};
 
 const SURPLUS: u32 = u32::MAX;
 /// Long enough for an election, or for idle replicas to compare their hashes.
-const PAUSE: Duration = Duration::from_secs(3);
+pub(super) const PAUSE: Duration = Duration::from_secs(3);
 
-async fn write(fleet: &Fleet<'_>, count: usize) {
+pub(super) async fn write(fleet: &Fleet<'_>, count: usize) {
     for _ in 0..count {
         while !fleet.write(&fleet.hosts[2], AIMED).await {
             sleep(Duration::from_millis(100)).await;
@@ -39,7 +39,7 @@ async fn diverge(fleet: &Fleet<'_>, host: &Host<'_>) {
 }
 
 /// Cuts the first host off until it needs a snapshot.
-async fn leave_behind(fleet: &Fleet<'_>) {
+pub(super) async fn leave_behind(fleet: &Fleet<'_>) {
     let others = &fleet.hosts[2..];
     fleet.hosts[0].isolate(true);
     // A leader keeps entries for a follower that it has heard from.
