@@ -48,8 +48,8 @@ pub struct Credentials {
     pub tls: TlsOptions,
     /// A user and a password.
     pub login: Option<Arc<Login>>,
-    /// The only servers that this member connects to, as `http[s]://HOST:PORT`. If there are none, whoever may add a
-    /// witness chooses where the login is sent.
+    /// The only servers that this member connects to, as `http[s]://HOST:PORT`. If there are none, the login is sent
+    /// to any server that is added as a witness.
     pub servers: Vec<String>,
 }
 
@@ -169,7 +169,7 @@ impl WitnessStore for Stores {
     }
 
     fn unused_version(&self) -> &'static str {
-        "\"0123456789abcdef0123456789abcdef\""
+        object::UNUSED_TAG
     }
 
     fn read_own(&self, location: &str) -> WitnessRequest<Option<Bytes>> {

@@ -2,6 +2,7 @@
 
 use std::io::{self, ErrorKind};
 use std::sync::OnceLock;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -18,11 +19,15 @@ const MAX_RECORD: u64 = 4096;
 const PAUSE: Duration = Duration::from_secs(1);
 /// More pauses would not fit into the node's timeout.
 const MAX_PAUSES: u32 = 2;
+/// An ETag that no record has.
+pub(crate) const UNUSED_TAG: &str = "\"0123456789abcdef0123456789abcdef\"";
 
 pub(crate) struct Bucket {
     client: AmazonS3,
     /// Whether `If-Match` must lack the ETag's quotes, as on some versions of Ceph. The first replacement shows it.
     needs_bare_tags: OnceLock<bool>,
+    /// Whether a read has ever been answered with `NoSuchKey`.
+    sends_no_such_key: AtomicBool,
 }
 
 enum Put {
@@ -38,6 +43,7 @@ impl Bucket {
         Bucket {
             client,
             needs_bare_tags: OnceLock::new(),
+            sends_no_such_key: AtomicBool::new(false),
         }
     }
 
@@ -45,7 +51,7 @@ impl Bucket {
         let (mut options, refusal) = (GetOptions::default(), Refusal::default());
         options.extensions.insert(refusal.clone());
         let object = match self.client.get_opts(path, options).await {
-            Err(_) if refusal.is_no_such_key() => return Ok(None),
+            Err(_) if self.means_missing(&refusal) => return Ok(None),
             object => object.map_err(io_error)?,
         };
         let version = e_tag(object.meta.e_tag.clone())?;
@@ -57,6 +63,18 @@ impl Bucket {
         Ok(Some((content, version)))
     }
 
+    /// Interprets a failed read. A 404 without `NoSuchKey` comes from a proxy if the store is known to send that code.
+    /// Otherwise it counts as a missing object. A mistake is safe: a record keeps its vote until a conditional creation
+    /// has proved its absence.
+    fn means_missing(&self, refusal: &Refusal) -> bool {
+        if refusal.status() != Some(StatusCode::NOT_FOUND) || refusal.has_code("NoSuchBucket") {
+            return false;
+        }
+        let has_code = refusal.has_code("NoSuchKey");
+        let expects_code = self.sends_no_such_key.fetch_or(has_code, Ordering::Relaxed);
+        has_code || !expects_code
+    }
+
     pub async fn write(
         &self,
         path: &Path,
@@ -64,7 +82,9 @@ impl Bucket {
         content: Bytes,
     ) -> io::Result<Option<String>> {
         let (expected, known) = (expected.as_deref(), self.needs_bare_tags.get().copied());
-        let is_open = known.is_none() && expected.is_some_and(|tag| tag.starts_with('"'));
+        // A store that accepts the unused ETag has not compared it, so that says nothing about quotes.
+        let is_open =
+            known.is_none() && expected.is_some_and(|tag| tag.starts_with('"') && tag != UNUSED_TAG);
         let mut is_bare = known == Some(true);
         let mut put = self.put(path, expected, is_bare, &content).await?;
         // Another store might ignore a bare ETag as malformed, so the quoted one must have been refused wrongly.
@@ -108,7 +128,7 @@ impl Bucket {
             match refusal.status() {
                 Some(StatusCode::PRECONDITION_FAILED) => return Ok(Put::Mismatch),
                 Some(StatusCode::NOT_FOUND) if expected.is_some() => {
-                    let is_missing = refusal.is_no_such_key() || self.version(path).await?.is_none();
+                    let is_missing = refusal.has_code("NoSuchKey") || self.version(path).await?.is_none();
                     return is_missing.then_some(Put::Conflict).ok_or_else(|| io_error(error));
                 }
                 Some(StatusCode::TOO_MANY_REQUESTS) if pauses < MAX_PAUSES => {

@@ -105,7 +105,7 @@ async fn an_object_that_is_too_large_for_a_record_is_not_downloaded() {
 }
 
 #[tokio::test]
-async fn only_no_such_key_means_that_the_record_is_missing() {
+async fn another_404_is_an_error_if_the_store_sends_no_such_key() {
     let s3 = Scripted::new().await;
     assert_eq!(s3.read(404, NO_KEY).await, Ok(None));
     assert_eq!(s3.read(403, "").await, Err(io::ErrorKind::PermissionDenied));
@@ -117,6 +117,34 @@ async fn only_no_such_key_means_that_the_record_is_missing() {
         assert_eq!(s3.replace(&[put, ("GET", 200, OLD)]).await, None);
         assert_eq!(s3.replace(&[put, ("GET", 404, NO_KEY)]).await, Some(false));
     }
+}
+
+#[tokio::test]
+async fn a_store_may_omit_no_such_key() {
+    let s3 = Scripted::new().await;
+    for body in ["", "<Error><Code>NotFound</Code></Error>"] {
+        assert_eq!(s3.read(404, body).await, Ok(None));
+        let put = (QUOTED, 404, body);
+        assert_eq!(s3.replace(&[put, ("GET", 404, body)]).await, Some(false));
+        assert_eq!(s3.replace(&[put, ("GET", 200, OLD)]).await, None);
+    }
+    assert_eq!(s3.read(404, NO_BUCKET).await, Err(io::ErrorKind::Other));
+    // If those came from a proxy, the creation fails, so the record keeps its vote.
+    s3.script.lock().unwrap().push_back(("PUT", 404, ""));
+    assert!(s3.bucket.write(&"a".into(), None, "x".into()).await.is_err());
+}
+
+#[tokio::test]
+async fn a_match_on_a_missing_key_says_nothing_about_quotes() {
+    let (ceph, unused) = (Scripted::new().await, object::UNUSED_TAG);
+    let put: Exchange = (format!("PUT {unused}").leak(), 200, OLD);
+    ceph.script.lock().unwrap().push_back(put);
+    ceph.bucket
+        .write(&"a".into(), Some(unused.into()), "x".into())
+        .await
+        .unwrap();
+    let script = [(QUOTED, 412, ""), ("GET", 200, OLD), (BARE, 200, NEW)];
+    assert_eq!(ceph.replace(&script).await, Some(true));
 }
 
 #[tokio::test]

@@ -40,10 +40,10 @@ impl Refusal {
         self.0.get().map(|(status, _)| *status)
     }
 
-    /// Whether the store itself says that the object is missing. Any other 404 may come from a proxy.
-    pub fn is_no_such_key(&self) -> bool {
-        matches!(self.0.get(), Some((StatusCode::NOT_FOUND, body))
-            if String::from_utf8_lossy(body).contains("<Code>NoSuchKey</Code>"))
+    /// Whether the body is an S3 error with this code.
+    pub fn has_code(&self, code: &str) -> bool {
+        matches!(self.0.get(), Some((_, body))
+            if String::from_utf8_lossy(body).contains(&format!("<Code>{code}</Code>")))
     }
 }
 
