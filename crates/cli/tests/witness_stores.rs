@@ -1,6 +1,6 @@
-//! Which servers may keep a witness's record, and which get its login.
+//! Which servers may keep a witness's record, which get its login, and the advice about a retired record.
 
-use std::process::Output;
+use std::process::{Command, Output};
 
 use crate::common::{
     Server, ends, free_port, fresh_dir, quorate, quorate_ok, refuses, says, single, wait_for, words,
@@ -57,6 +57,62 @@ async fn a_cluster_is_not_its_own_witness_but_one_with_the_same_id_may_be() {
     };
     assert_eq!(id(&twin).await, id(&member).await);
     add_until_ok(&member, &format!("{}/record", twin.url())).await;
+}
+
+#[tokio::test]
+async fn a_former_member_is_told_to_keep_the_retired_record() {
+    let store = single("witness-retired-store", &[]).await;
+    let mut member = single("witness-retired", &[]).await;
+    let url = format!("{}/record", store.url());
+    add_until_ok(&member, &url).await;
+    let header = wait_for("a status", async || member.status().await?.header).await;
+    member.kill();
+    let (data, former) = (member.data_dir.clone(), member.data_dir.with_extension("former"));
+    assert!(
+        Command::new("cp")
+            .arg("-a")
+            .args([&data, &former])
+            .status()
+            .unwrap()
+            .success()
+    );
+    let cluster = format!("{:x}", header.cluster_id);
+    quorate_ok(&[
+        "recover",
+        "--data-dir",
+        data.to_str().unwrap(),
+        "--confirm",
+        &cluster,
+    ]);
+    member.start_and_serve().await;
+    wait_for("the retirement", async || {
+        member
+            .log_text()
+            .contains("retired the former cluster's witness")
+            .then_some(())
+    })
+    .await;
+    member.kill();
+
+    std::fs::remove_dir_all(&data).unwrap();
+    std::fs::rename(former, data).unwrap();
+    member.start_and_serve().await;
+    let diagnosis = wait_for("the finding", async || {
+        let diagnosis = member.admin("doctor", &serde_json::json!({})).to_string();
+        diagnosis
+            .contains("another cluster's record")
+            .then_some(diagnosis)
+    })
+    .await;
+    says(&diagnosis, &["A recovery has retired this record. Keep it"]);
+    assert!(!diagnosis.contains(&format!("Delete {url}")), "{diagnosis}");
+    run(&member, "witness remove");
+    wait_for("the refusal", async || {
+        ends(&add(&member, &url), 1, &[])
+            .contains("retired")
+            .then_some(())
+    })
+    .await;
 }
 
 #[tokio::test]

@@ -82,6 +82,7 @@ struct Evidence {
     history: History,
     upgrade: Option<Upgrade>,
     witness: Witness,
+    witness_advice: Vec<Advice>,
     is_auth_enabled: bool,
 }
 
@@ -175,7 +176,7 @@ async fn gather(ctx: &Context) -> Result<Evidence, Error> {
         probed,
         ctx.console.ask_all(&root, VitalsQuestion {}),
         crate::upgrade::upgrade(ctx, UpgradeRequest {}),
-        crate::witness::witness(ctx, WitnessRequest { check: true }),
+        crate::witness::examine(ctx, WitnessRequest { check: true }),
     );
     let (cluster, probes) = probed?;
     let answers = vitals.answers.into_iter();
@@ -183,13 +184,15 @@ async fn gather(ctx: &Context) -> Result<Evidence, Error> {
     let own = vitals.get(&cluster.responder);
     let is_intact = own.is_some_and(|own| own.corrupt_block == Some(false));
     let history = history::measure(ctx, &root, &cluster, is_intact).await;
+    let (witness, witness_advice) = witness?;
     Ok(Evidence {
         cluster,
         vitals,
         probes,
         history,
         upgrade: upgrade.ok(),
-        witness: witness?,
+        witness,
+        witness_advice,
         is_auth_enabled: crate::session::session(ctx, Default::default())
             .await?
             .auth_enabled,

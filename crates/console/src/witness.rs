@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::Remedy::{DeleteWitnessRecord, RecoverOffline, Start};
+use quorate::Remedy::{DeleteWitnessRecord, MoveAway, MoveWitness, RecoverOffline, Start};
 use quorate::WitnessProblem;
 use quorate_admin::Id;
 use quorate_admin::doctor::Finding;
@@ -16,7 +16,7 @@ use quorate_base::NodeId;
 use quorate_replica::Root;
 use serde::{Deserialize, Serialize};
 
-use crate::doctor::{Advice, on};
+use crate::doctor::{Advice, Step, on};
 use crate::peers::Question;
 use crate::{Console, Context, Error};
 
@@ -24,6 +24,11 @@ use crate::{Console, Context, Error};
 const FIRST_CHECKS: (u32, Duration) = (50, Duration::from_millis(100));
 
 pub(crate) async fn witness(ctx: &Context, request: WitnessRequest) -> Result<Witness, Error> {
+    Ok(examine(ctx, request).await?.0)
+}
+
+/// Also returns the findings with their remedies, for which the response has no place.
+pub(crate) async fn examine(ctx: &Context, request: WitnessRequest) -> Result<(Witness, Vec<Advice>), Error> {
     let (root, cluster) = (ctx.root().await?, &ctx.handles().cluster);
     let Some(own) = cluster.witness(&root) else {
         return Ok(assess(None, 0, Vec::new()));
@@ -34,12 +39,10 @@ pub(crate) async fn witness(ctx: &Context, request: WitnessRequest) -> Result<Wi
         ctx.console.ask_all(&root, WitnessQuestion::<false> {}).await
     };
     let missing = asked.missing();
-    let views = asked.answers.into_iter().map(|(_, view)| view).collect();
+    let reports = asked.answers.into_iter().map(|(_, report)| report).collect();
     let voters = ctx.handles().diagnostics.raft_state(&root).await?.voters.len();
-    Ok(Witness {
-        missing,
-        ..assess(Some(own.location), voters, views)
-    })
+    let (witness, advice) = assess(Some(own.location), voters, reports);
+    Ok((Witness { missing, ..witness }, advice))
 }
 
 pub(crate) async fn add(ctx: &Context, request: AddWitnessRequest) -> Result<Witness, Error> {
@@ -69,21 +72,29 @@ pub(crate) async fn add(ctx: &Context, request: AddWitnessRequest) -> Result<Wit
 pub(crate) async fn remove(ctx: &Context, _: RemoveWitnessRequest) -> Result<Witness, Error> {
     ctx.root().await?;
     ctx.handles().cluster.remove_witness(&ctx.caller).await?;
-    Ok(assess(None, 0, Vec::new()))
+    Ok(assess(None, 0, Vec::new()).0)
 }
 
 /// Puts the members' views together.
-pub(crate) fn assess(url: Option<String>, voters: usize, mut members: Vec<WitnessView>) -> Witness {
+pub(crate) fn assess(url: Option<String>, voters: usize, mut reports: Vec<Report>) -> (Witness, Vec<Advice>) {
     let Some(at) = &url else {
-        let summary = "The cluster has no witness.".to_owned();
-        return Witness {
-            summary,
+        let witness = Witness {
+            summary: "The cluster has no witness.".to_owned(),
             ..Witness::default()
         };
+        return (witness, Vec::new());
     };
-    members.sort_by(|a, b| a.name.cmp(&b.name));
-    let advice = members.iter().flat_map(|view| findings_of(view, at));
-    let mut findings = Vec::from_iter(advice.map(|it| it.finding));
+    reports.sort_by(|a, b| a.view.name.cmp(&b.view.name));
+    let is_retired = reports.iter().any(|it| it.kind() == ProblemKind::Retired);
+    let mut advice = Vec::from_iter(reports.iter().flat_map(|report| {
+        let kind = match report.kind() {
+            // Members of 0.3.0 do not recognize a retired record.
+            ProblemKind::Foreign | ProblemKind::Lost if is_retired => ProblemKind::Retired,
+            kind => kind,
+        };
+        findings_of(&report.view, kind, at)
+    }));
+    let members = Vec::from_iter(reports.into_iter().map(|it| it.view));
     let is_even = voters.is_multiple_of(2);
     let is_in_use = members.iter().any(|view| !view.copies.is_empty());
     let is_refusing = members.iter().any(|view| !view.outdated_by.is_empty());
@@ -91,11 +102,14 @@ pub(crate) fn assess(url: Option<String>, voters: usize, mut members: Vec<Witnes
     let state = if !is_even {
         if !is_in_use {
             let fix = "Add or remove a voter, or use `quorate witness remove`.";
-            findings.push(finding(
-                Info,
-                format!("The witness has no vote among {voters} voters."),
-                fix,
-            ));
+            advice.push(Advice {
+                finding: finding(
+                    Info,
+                    format!("The witness has no vote among {voters} voters."),
+                    fix,
+                ),
+                remedies: Vec::new(),
+            });
         }
         "has no vote, because the number of voters is odd"
     } else if is_in_use {
@@ -107,33 +121,19 @@ pub(crate) fn assess(url: Option<String>, voters: usize, mut members: Vec<Witnes
     } else {
         "is not ready"
     };
-    findings.sort_by_key(|finding| std::cmp::Reverse(finding.severity));
-    Witness {
+    advice.sort_by_key(|it| std::cmp::Reverse(it.finding.severity));
+    let witness = Witness {
         summary: format!("The witness at {at} {state}."),
         url,
         has_vote,
-        findings,
+        findings: advice.iter().map(|it| it.finding.clone()).collect(),
         members,
         missing: Vec::new(),
-    }
+    };
+    (witness, advice)
 }
 
-/// The findings of [`assess`], with the remedies that its response has no place for.
-pub(crate) fn advice(witness: &Witness) -> Vec<Advice> {
-    let url = witness.url.as_deref().unwrap_or_default();
-    let mut advice = Vec::from_iter(witness.members.iter().flat_map(|view| findings_of(view, url)));
-    for finding in &witness.findings {
-        if advice.iter().all(|it| it.finding != *finding) {
-            advice.push(Advice {
-                finding: finding.clone(),
-                remedies: Vec::new(),
-            });
-        }
-    }
-    advice
-}
-
-fn findings_of(view: &WitnessView, url: &str) -> Vec<Advice> {
+fn findings_of(view: &WitnessView, kind: ProblemKind, url: &str) -> Vec<Advice> {
     let (name, mut findings) = (&view.name, Vec::new());
     let mut add = |finding, remedies| findings.push(Advice { finding, remedies });
     if !view.outdated_by.is_empty() {
@@ -171,31 +171,124 @@ fn findings_of(view: &WitnessView, url: &str) -> Vec<Advice> {
     }
     if let Some(problem) = &view.problem {
         let message = format!("The witness is unreachable or unusable from {name}: {problem}.");
-        let is = |kind: WitnessProblem| *problem == kind.to_string();
-        let mut remedies = Vec::new();
-        let fix = if is(WitnessProblem::Foreign) {
-            remedies.push((DeleteWitnessRecord, None));
-            format!(
-                "Delete {url} if it is from before a recovery or a restore. Otherwise move the witness to another path."
-            )
-        } else if is(WitnessProblem::Missing) || is(WitnessProblem::RolledBack) {
-            "The leader creates a new record within a minute, once a majority of the voters is running."
-                .to_owned()
-        } else if is(WitnessProblem::Unregistered) {
-            remedies.push((Start, None));
-            format!(
-                "Stop {name} if it is a copy. If it has moved, start the other voters, so that a majority registers its \
-                 address. If they stay down, restart it with its registered --initial-advertise-peer-urls, and then use \
-                 `quorate member update`."
-            )
-        } else {
-            format!(
-                "Check the store at {url}, and the credentials of {name}. Until then, do not rely on a takeover."
-            )
-        };
+        let (fix, remedies) = kind.fix(name, url);
         add(finding(Warning, message, &fix), remedies);
     }
     findings
+}
+
+/// Problems with the same remedy. Members exchange these names.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+enum ProblemKind {
+    Foreign,
+    Retired,
+    Lost,
+    Unregistered,
+    UnsafeStore,
+    /// An unsafe store whose verdict stays until it is deleted.
+    StoredVerdict,
+    /// Also a kind that a later version has added.
+    #[serde(other)]
+    Other,
+}
+
+impl ProblemKind {
+    fn of(problem: &WitnessProblem, is_retired: bool) -> ProblemKind {
+        match problem {
+            WitnessProblem::Foreign if is_retired => ProblemKind::Retired,
+            WitnessProblem::Foreign => ProblemKind::Foreign,
+            WitnessProblem::Missing | WitnessProblem::RolledBack => ProblemKind::Lost,
+            WitnessProblem::Unregistered => ProblemKind::Unregistered,
+            WitnessProblem::MatchesMissing(_) | WitnessProblem::NotAtomic(_) => ProblemKind::StoredVerdict,
+            _ if problem.is_unsafe_store() => ProblemKind::UnsafeStore,
+            _ => ProblemKind::Other,
+        }
+    }
+
+    fn fix(self, name: &str, url: &str) -> (String, Vec<Step>) {
+        const MOVE: &str =
+            "Move the witness to another store with `quorate witness remove` and `quorate witness add`.";
+        match self {
+            // This may also be the record that a successor has put in place of the retired one.
+            ProblemKind::Foreign => (
+                format!(
+                    "Delete {url} only if it is from before the recovery or restore that created this cluster. If a \
+                     recovered cluster has replaced this one, stop {name} and keep the record. Otherwise move the \
+                     witness to another path."
+                ),
+                vec![(DeleteWitnessRecord, None)],
+            ),
+            ProblemKind::Retired => (
+                format!(
+                    "A recovery has retired this record. Keep it, or both clusters could serve. If the recovered cluster \
+                     replaces this one, stop {name}, move the directory away, and let it join that cluster. Otherwise \
+                     move the witness to another path."
+                ),
+                vec![on(name, MoveAway)],
+            ),
+            ProblemKind::Lost => (
+                "The leader creates a new record within a minute, once a majority of the voters is running. If it does \
+                 not, check the store and any proxy in front of it."
+                    .to_owned(),
+                Vec::new(),
+            ),
+            ProblemKind::Unregistered => (
+                format!(
+                    "Stop {name} if it is a copy. If it has moved, start the other voters, so that a majority registers its \
+                     address. If they stay down, restart it with its registered --initial-advertise-peer-urls, and then use \
+                     `quorate member update`."
+                ),
+                vec![(Start, None)],
+            ),
+            ProblemKind::UnsafeStore => (MOVE.to_owned(), vec![(MoveWitness, None)]),
+            ProblemKind::StoredVerdict => (
+                format!(
+                    "{MOVE} Or upgrade the store, and then delete the key named above, which holds this verdict. The \
+                     test is repeated within a minute."
+                ),
+                vec![(MoveWitness, None)],
+            ),
+            ProblemKind::Other => (
+                format!(
+                    "Check the store at {url}, and the credentials of {name}. Until then, do not rely on a takeover."
+                ),
+                Vec::new(),
+            ),
+        }
+    }
+}
+
+/// A member's answer. Members of 0.3.0 send and read only the view.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Report {
+    #[serde(flatten)]
+    view: WitnessView,
+    problem_kind: Option<ProblemKind>,
+}
+
+impl Report {
+    /// This alone interprets the texts of 0.3.0. They are spelled out because today's may change.
+    fn kind(&self) -> ProblemKind {
+        self.problem_kind.unwrap_or(match self.view.problem.as_deref() {
+            Some("the location holds other data, or another cluster's record") => ProblemKind::Foreign,
+            Some("the record has been deleted" | "the record has been rolled back to an earlier version") => {
+                ProblemKind::Lost
+            }
+            Some("the store ignores conditional writes, so both halves of the cluster could win") => {
+                ProblemKind::UnsafeStore
+            }
+            _ => ProblemKind::Other,
+        })
+    }
+}
+
+#[cfg(test)]
+impl From<WitnessView> for Report {
+    fn from(view: WitnessView) -> Report {
+        let problem_kind = None;
+        Report { view, problem_kind }
+    }
 }
 
 fn finding(severity: Severity, message: String, fix: &str) -> Finding {
@@ -214,9 +307,9 @@ pub(crate) struct WitnessQuestion<const CHECK: bool> {}
 impl<const CHECK: bool> Question for WitnessQuestion<CHECK> {
     const NAME: &'static str = if CHECK { "check-witness" } else { "witness" };
     const TIMEOUT: Duration = Duration::from_millis(if CHECK { 4400 } else { 1000 });
-    type Answer = WitnessView;
+    type Answer = Report;
 
-    async fn answer(self, console: &Console, root: &Root) -> Result<WitnessView, Error> {
+    async fn answer(self, console: &Console, root: &Root) -> Result<Report, Error> {
         let handles = &console.handles;
         let status = if CHECK {
             handles.cluster.check_witness(root, Duration::from_secs(4)).await
@@ -233,7 +326,9 @@ impl<const CHECK: bool> Question for WitnessQuestion<CHECK> {
             names.sort();
             names
         };
-        Ok(WitnessView {
+        let is_retired = handles.cluster.is_witness_retired(root, &status.location);
+        let problem_kind = status.problem.as_ref().map(|it| ProblemKind::of(it, is_retired));
+        let view = WitnessView {
             id: Id(handles.id().0),
             name: handles.name().to_owned(),
             ready: status.is_ready,
@@ -241,7 +336,8 @@ impl<const CHECK: bool> Question for WitnessQuestion<CHECK> {
             copies: names(status.copies),
             outdated_by: names(status.outdated_by),
             revision: handles.diagnostics.store_state(root).await.revision,
-        })
+        };
+        Ok(Report { view, problem_kind })
     }
 }
 
@@ -249,12 +345,72 @@ impl<const CHECK: bool> Question for WitnessQuestion<CHECK> {
 mod tests {
     use super::*;
 
+    /// A report as another member receives it.
+    fn report(problem: &str, problem_kind: Option<ProblemKind>) -> Report {
+        let mut view = WitnessView::default();
+        (view.id, view.name, view.problem) = (Id(u64::MAX), "n1".into(), Some(problem.into()));
+        let sent = Report { view, problem_kind };
+        let json = match problem_kind {
+            Some(_) => serde_json::to_string(&sent).unwrap(),
+            None => serde_json::to_string(&sent.view).unwrap(),
+        };
+        assert_eq!(serde_json::from_str::<WitnessView>(&json).unwrap(), sent.view);
+        serde_json::from_str(&json).unwrap()
+    }
+
+    fn advice_for(reports: Vec<Report>) -> Vec<Advice> {
+        assess(Some("s3://b/w".into()), 2, reports).1
+    }
+
+    #[test]
+    fn the_fix_depends_on_the_text_only_in_a_report_of_an_earlier_release() {
+        use WitnessProblem::*;
+        let fix = |report| advice_for(vec![report]).remove(0).finding.fix.unwrap();
+        for (problem, is_released, expected) in [
+            (Foreign, true, "Delete s3://b/w only if"),
+            (Missing, true, "creates a new record"),
+            (RolledBack, true, "creates a new record"),
+            (Unconditional, true, "another store"),
+            (Conflict, true, "Check the store"),
+            (Unreachable(Foreign.to_string()), false, "Check the store"),
+            (Unregistered, false, "if it is a copy"),
+            (OwnCluster, false, "another store"),
+            (MatchesMissing("w.probe".into()), false, "upgrade the store"),
+            (NotAtomic("w.probe".into()), false, "upgrade the store"),
+        ] {
+            let (text, kind) = (problem.to_string(), ProblemKind::of(&problem, false));
+            let moves = kind.fix("n1", "s3://b/w").1 == [(MoveWitness, None)];
+            assert_eq!(moves, problem.is_unsafe_store(), "{problem:?}");
+            assert!(fix(report(&text, Some(kind))).contains(expected), "{problem:?}");
+            assert!(
+                !is_released || fix(report(&text, None)).contains(expected),
+                "{problem:?}"
+            );
+        }
+        let later: Report = serde_json::from_str(r#"{"problem_kind": "new"}"#).unwrap();
+        assert_eq!(later.kind(), ProblemKind::Other);
+    }
+
+    #[test]
+    fn no_member_is_told_to_delete_a_record_that_one_knows_to_be_retired() {
+        let foreign = WitnessProblem::Foreign;
+        let advice = advice_for(vec![
+            report(&foreign.to_string(), None),
+            report(&WitnessProblem::RolledBack.to_string(), None),
+            report(&foreign.to_string(), Some(ProblemKind::of(&foreign, true))),
+        ]);
+        let remedies = Vec::from_iter(advice.into_iter().flat_map(|it| it.remedies));
+        assert_eq!(remedies, vec![on("n1", MoveAway); 3]);
+    }
+
     #[test]
     fn an_outdated_member_is_told_where_the_newer_data_is() {
         let advice = |cover: &str| {
             let mut view = WitnessView::default();
             (view.name, view.outdated_by) = ("n1".into(), vec![cover.into()]);
-            let finding = findings_of(&view, "s3://bucket/witness").remove(0).finding;
+            let finding = findings_of(&view, ProblemKind::Other, "s3://bucket/witness")
+                .remove(0)
+                .finding;
             format!("{} {}", finding.message, finding.fix.unwrap())
         };
         assert!(advice("n2").contains("n2 went on without it. Start n2."));

@@ -4,11 +4,12 @@
 
 mod probe;
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -88,6 +89,28 @@ pub enum WitnessError {
 pub(crate) struct WitnessState {
     pub store: OnceLock<Arc<dyn WitnessStore>>,
     pub status: watch::Sender<Option<WitnessStatus>>,
+    retired: Arc<Retired>,
+}
+
+/// The locations whose last read has found a record that a recovery has [retired](crate::recover::retire).
+#[derive(Default)]
+struct Retired(Mutex<BTreeSet<String>>);
+
+impl Retired {
+    fn update(&self, location: &str, found: Option<&Stored>) {
+        let mut locations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        // A verdict and a rolled-back record have no identity either, but another nonce.
+        if found.is_some_and(|it| it.record.id == 0 && it.nonce == it.history) {
+            locations.insert(location.to_owned());
+        } else {
+            locations.remove(location);
+        }
+    }
+
+    fn contains(&self, location: &str) -> bool {
+        let locations = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        locations.contains(location)
+    }
 }
 
 /// The record at one location.
@@ -96,8 +119,9 @@ pub(crate) struct Place {
     store: Option<Arc<dyn WitnessStore>>,
     location: String,
     timeout: Duration,
+    retired: Arc<Retired>,
     /// The cluster's removed IDs, which show whether one of its recoveries has retired a record.
-    pub removed: std::collections::BTreeSet<quorate_base::NodeId>,
+    pub removed: BTreeSet<quorate_base::NodeId>,
     /// The identity of a record that seems lost, and must not be replaced if it turns up.
     pub lost: Option<u64>,
 }
@@ -108,6 +132,7 @@ impl Place {
             store: state.store.get().cloned(),
             location,
             timeout: TIMEOUT.max(3 * election),
+            retired: state.retired.clone(),
             removed: Default::default(),
             lost: None,
         }
@@ -148,6 +173,8 @@ impl Place {
 
     async fn read(&self) -> Reply {
         let found = self.try_read().await.map_err(unreachable)?;
+        self.retired
+            .update(&self.location, found.as_ref().and_then(|it| it.0.as_ref()));
         let (stored, version) = found.ok_or(WitnessProblem::Missing)?;
         Ok((stored.ok_or(WitnessProblem::Foreign)?, version))
     }
@@ -202,6 +229,13 @@ impl<S: StateMachine> Handle<S> {
     /// What this member knows about the witness. `None` if the cluster has none.
     pub fn witness(&self) -> Option<WitnessStatus> {
         self.shared().witness.status.borrow().clone()
+    }
+
+    /// Whether the [foreign](WitnessProblem::Foreign) record that this member has last read at this location is one that
+    /// a recovery has retired. It must not be deleted.
+    #[doc(hidden)]
+    pub fn is_witness_retired(&self, location: &str) -> bool {
+        self.shared().witness.retired.contains(location)
     }
 
     /// Like [`witness`](Handle::witness), which may be a minute old, but first reads and writes the record.

@@ -1,5 +1,6 @@
 //! The test of a new witness store, and the witness's events. `quorate-node` tests when the store is used.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
@@ -20,6 +21,8 @@ enum Fault {
     IgnoresVersion,
     IgnoresExistence,
     CachesFirstVersion,
+    /// Only this store tells the record from the locations beside it.
+    MatchesMissing,
 }
 
 #[derive(Debug, Default)]
@@ -29,25 +32,38 @@ struct State {
 }
 
 #[derive(Debug, Default)]
-struct Store(Mutex<State>);
+struct Store {
+    record: Mutex<State>,
+    siblings: Mutex<BTreeMap<String, State>>,
+}
 
 impl Store {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap()
+        self.record.lock().unwrap()
     }
 
-    fn serve<T: Send + 'static>(&self, request: impl FnOnce(&mut State) -> T) -> WitnessRequest<T> {
+    fn serve<T: Send + 'static>(
+        &self,
+        location: &str,
+        request: impl FnOnce(&mut State) -> T,
+    ) -> WitnessRequest<T> {
         let mut state = self.lock();
         Box::pin(std::future::ready(match state.fault {
             Some(Fault::Fails(why)) => Err(io::Error::other(why)),
+            Some(Fault::MatchesMissing) if location.contains('.') => {
+                let mut siblings = self.siblings.lock().unwrap();
+                let sibling = siblings.entry(location.into()).or_default();
+                sibling.fault = state.fault;
+                Ok(request(sibling))
+            }
             _ => Ok(request(&mut state)),
         }))
     }
 }
 
 impl WitnessStore for Store {
-    fn read(&self, _: &str) -> WitnessRequest<Option<(Bytes, String)>> {
-        self.serve(|state| {
+    fn read(&self, location: &str) -> WitnessRequest<Option<(Bytes, String)>> {
+        self.serve(location, |state| {
             let version = match state.fault {
                 Some(Fault::CachesFirstVersion) => 1,
                 _ => state.versions.len(),
@@ -59,9 +75,15 @@ impl WitnessStore for Store {
         })
     }
 
-    fn write(&self, _: &str, expected: Option<&str>, content: Bytes) -> WitnessRequest<Option<String>> {
-        self.serve(|State { versions, fault }| {
+    fn write(
+        &self,
+        location: &str,
+        expected: Option<&str>,
+        content: Bytes,
+    ) -> WitnessRequest<Option<String>> {
+        self.serve(location, |State { versions, fault }| {
             let is_accepted = match expected {
+                Some(_) if versions.is_empty() && *fault == Some(Fault::MatchesMissing) => true,
                 Some(version) => {
                     version == versions.len().to_string() || *fault == Some(Fault::IgnoresVersion)
                 }
@@ -205,6 +227,47 @@ async fn a_store_must_honor_conditions_and_hold_nothing_but_this_clusters_record
         Err(WitnessError::Exists("here".into()))
     );
     stop(member).await;
+}
+
+/// The first run leaves what 0.3.0 did: feature level 6, a record of format 1, and no verdict.
+#[tokio::test]
+async fn an_unsafe_store_that_was_added_earlier_is_reported_and_keeps_its_vote() {
+    let site = Site::new(2, Some("here"));
+    let members = [site.start(1).await, site.start(2).await];
+    for member in &members {
+        shows(member, |it| it.is_ready).await;
+    }
+    for member in members {
+        stop(member).await;
+    }
+    let identity = || {
+        Stored::decode(site.store.lock().versions.last().unwrap())
+            .unwrap()
+            .record
+            .id
+    };
+    let added = identity();
+    site.store.lock().fault = Some(Fault::MatchesMissing);
+
+    let mut members = [site.start(1).await, site.start(2).await];
+    let verdict = Some(WitnessProblem::MatchesMissing("here.probe".into()));
+    let reports = |member: &Member| {
+        member
+            .0
+            .witness()
+            .is_some_and(|it| it.problem == verdict && !it.is_ready)
+    };
+    until(|| members.iter().any(reports)).await;
+    members.sort_by_key(reports);
+    let [other, reporter] = members;
+    for member in [&reporter, &other] {
+        assert!(commit(&member.0, &add(1)).await.is_some());
+    }
+    assert!(events(reporter).await.contains(&Unusable));
+    assert!(commit(&other.0, &add(1)).await.is_some());
+    until(|| reports(&other)).await;
+    assert_eq!(identity(), added);
+    stop(other).await;
 }
 
 #[tokio::test]

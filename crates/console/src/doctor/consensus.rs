@@ -153,7 +153,7 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
 pub(super) fn witness(evidence: &Evidence, check: &mut Check) {
     let witness = &evidence.witness;
     if witness.url.is_some() {
-        check.findings = crate::witness::advice(witness);
+        check.findings.clone_from(&evidence.witness_advice);
         let has_tried = |id| {
             witness
                 .members

@@ -96,6 +96,11 @@ impl Scene {
             }
         };
         let reporting = self.members.iter().filter(|it| it.report.is_some());
+        let (witness, witness_advice) = crate::witness::assess(
+            self.witness.first().map(|_| "s3://b/w".into()),
+            self.members.len(),
+            self.witness.iter().cloned().map(Into::into).collect(),
+        );
         Evidence {
             is_auth_enabled: true,
             cluster: assess(
@@ -104,11 +109,8 @@ impl Scene {
                 self.members.clone(),
                 self.witness.iter().any(|it| !it.copies.is_empty()),
             ),
-            witness: crate::witness::assess(
-                self.witness.first().map(|_| "s3://b/w".into()),
-                self.members.len(),
-                self.witness.clone(),
-            ),
+            witness,
+            witness_advice,
             vitals: reporting.map(|it| (it.id, vitals(it.id))).collect(),
             probes: Default::default(),
             history: self.history.clone(),
@@ -140,6 +142,7 @@ fn assert_describes_remedies(Advice { finding, remedies }: &Advice) {
             Remedy::CheckVolumes => &["own volumes"],
             Remedy::Upgrade => &["upgrade"],
             Remedy::DeleteWitnessRecord => &["delete s3:"],
+            Remedy::MoveWitness => &["move the witness"],
             Remedy::MoveAway => &["move the directory away"],
             Remedy::AddAgain => &["replace the member"],
             Remedy::StopClone => &["second copy"],

@@ -18,13 +18,20 @@ impl Cluster {
         self.node().check_witness(timeout).await
     }
 
+    /// Whether this member has found that a recovery has retired the record at this location.
+    #[doc(hidden)]
+    pub fn is_witness_retired(&self, _root: &Root, location: &str) -> bool {
+        self.node().is_witness_retired(location)
+    }
+
     /// Adds a witness at this location of the members' [store](crate::Options::witness_store).
     ///
     /// # Errors
     /// If the caller is not `root`, there is a witness, the upgrade is not finalized, or the store is unfit.
     pub async fn add_witness(&self, caller: &Caller, location: &str) -> Result<(), Error> {
         self.gate.admit_local(caller).await?.confirm_root().await?;
-        self.node().add_witness(location).await.map_err(of_witness)
+        let added = self.node().add_witness(location).await;
+        added.map_err(|error| of_witness(error, self.node().is_witness_retired(location)))
     }
 
     /// Removes the witness.
@@ -33,11 +40,12 @@ impl Cluster {
     /// If the caller is not `root`, there is no witness, or the cluster depends on it.
     pub async fn remove_witness(&self, caller: &Caller) -> Result<(), Error> {
         self.gate.admit_local(caller).await?.confirm_root().await?;
-        self.node().remove_witness().await.map_err(of_witness)
+        let removed = self.node().remove_witness().await;
+        removed.map_err(|error| of_witness(error, false))
     }
 }
 
-fn of_witness(error: WitnessError) -> Error {
+fn of_witness(error: WitnessError, is_retired: bool) -> Error {
     let message = match error {
         WitnessError::Change(ChangeError::NotDone(ChangeRefusal::WouldLoseQuorum)) => {
             "without the witness, the voters have no majority: start or remove the missing ones, and wait until it is ready".to_owned()
@@ -47,6 +55,9 @@ fn of_witness(error: WitnessError) -> Error {
         }
         WitnessError::Change(error) => return changes::of_change(error),
         WitnessError::NotFinalized => format!("{error}; see `quorate upgrade status`"),
+        WitnessError::Store(WitnessProblem::Foreign) if is_retired => {
+            format!("{error}: a recovery has retired it. Stop this cluster if the recovered one replaces it, or else choose another path")
+        }
         WitnessError::Store(WitnessProblem::Foreign) => {
             format!("{error}: choose another path, or delete it if it is from before a recovery or a restore")
         }

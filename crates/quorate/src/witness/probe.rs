@@ -2,7 +2,7 @@
 //!
 //! | Property | Test |
 //! | --- | --- |
-//! | A deleted record cannot be replaced. | A replacement at the empty location, or else at `LOCATION.absent`, which a sound store never creates |
+//! | A deleted record cannot be replaced. | A replacement at the location, if it is empty, and at `LOCATION.absent`, which a sound store never creates |
 //! | Conditions are atomic. | Concurrent creations, if the location is empty, and concurrent replacements |
 //! | A false condition is refused. | A replacement of an outdated version, and another creation |
 //! | Reads are current. | A read of the last write |
@@ -157,9 +157,9 @@ impl Place {
         let (created, _) = patient.race(history, Some(&outdated)).await?;
         self.check_refusal(history, Some(&outdated)).await?;
         self.check_refusal(history, None).await?;
-        if replaced.is_some() {
-            patient.beside("absent").check_absence(history).await?;
-        }
+        // Even if the location was empty: only a successful replacement shows a client how the store wants a version to
+        // be written, so the first attempt may have been refused for its form alone.
+        patient.beside("absent").check_absence(history).await?;
         // A cache in front of the store would make members take the record for missing or rolled back.
         match self.read().await? {
             found if found.0 == created => Ok(found),

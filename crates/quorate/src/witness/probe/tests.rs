@@ -22,6 +22,8 @@ enum Quirk {
     Unconditional,
     OwnCluster,
     // The rest is sound.
+    /// Every other version is refused for its form until the client has replaced a record.
+    BareTags,
     IgnoresLocation,
     OnlyOneKey,
     WritesOnlyOneKey,
@@ -59,6 +61,7 @@ impl Store {
             store: Some(Arc::new(store.clone())),
             location: "w".into(),
             timeout: TIMEOUT,
+            retired: Arc::default(),
             removed: Default::default(),
             lost: None,
         };
@@ -131,6 +134,12 @@ impl WitnessStore for Store {
             if (has_rivals && store.has(AbortsRivals)) || (is_missed && store.has(RejectsMissing)) {
                 return Err(io::Error::other("rejected"));
             }
+            if store.has(BareTags) && found != expected {
+                return Ok(None);
+            }
+            if expected.is_some() {
+                store.lock().quirks.retain(|it| *it != BareTags);
+            }
             let holds =
                 found == expected || store.has(Unconditional) || (is_missed && store.has(MatchesMissing));
             let written = holds.then(|| String::from_utf8(content.into()).unwrap());
@@ -171,6 +180,17 @@ async fn an_unsafe_store_is_refused_at_every_attempt() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn bare_tags_do_not_hide_a_match_on_a_missing_key() {
+    let (_, place) = Store::with(&[MatchesMissing, BareTags], false);
+    for _ in 0..2 {
+        assert_eq!(
+            place.create(HISTORY).await,
+            Err(Problem::MatchesMissing("w.absent".into()))
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_verdict_is_reached_despite_an_earlier_record_and_holds_until_it_is_deleted() {
     for (flaw, problem, key) in [
         (
@@ -192,6 +212,7 @@ async fn a_verdict_is_reached_despite_an_earlier_record_and_holds_until_it_is_de
 #[tokio::test(start_paused = true)]
 async fn a_sound_store_is_accepted_although_it_is_slow_or_restricted() {
     for quirk in [
+        BareTags,
         IgnoresLocation,
         OnlyOneKey,
         WritesOnlyOneKey,
@@ -216,7 +237,7 @@ async fn a_sound_store_is_accepted_although_it_is_slow_or_restricted() {
 
 #[tokio::test(start_paused = true)]
 async fn a_creation_takes_few_round_trips() {
-    for (has_record, round_trips) in [(false, 7), (true, 8)] {
+    for (has_record, round_trips) in [(false, 9), (true, 8)] {
         let began = Instant::now();
         Store::with(&[], has_record).1.create(HISTORY).await.unwrap();
         assert_eq!(began.elapsed().as_millis() / LATENCY.as_millis(), round_trips);
