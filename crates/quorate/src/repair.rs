@@ -2,11 +2,10 @@
 //! `quorate_node::repair` decides, and `group::driver::repair` carries out.
 
 use std::io;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use quorate_base::{Damage, DiskFile, NodeId, StateMachine};
+use quorate_base::{Damage, NodeId, StateMachine};
 use quorate_node::history::HistoryStatus;
 pub use quorate_node::repair::{Absence, Audit, RepairObstacle, RepairPhase, Verdict};
 use thiserror::Error;
@@ -15,7 +14,6 @@ use tokio::sync::{oneshot, watch};
 use crate::error::Reason;
 use crate::group::handle::{Handle, Shared};
 use crate::group::inbox::{Done, Request};
-use crate::host::work::catch_panic;
 
 /// The repairs of a node's state machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -125,25 +123,13 @@ impl<S: StateMachine> Handle<S> {
             .unwrap_or(Err(CompareError::Unavailable(Reason::Stopped)))
     }
 
-    /// Runs `compare` on the spare, if there is one, while nothing can replace it or the state. If the result `differs`,
-    /// the spare is kept for the operator. Flushes wait meanwhile. Returns `None` if the node has stopped.
+    /// Keeps the spare for the operator, if there still is one, because it differs from the state. If that state has just
+    /// become the spare, it is kept instead. Returns `None` if the node has stopped.
     #[doc(hidden)]
-    pub async fn compare_spare<T: Send + 'static>(
-        &self,
-        compare: impl FnOnce(Option<Arc<dyn DiskFile>>) -> io::Result<T> + Send + 'static,
-        differs: fn(&T) -> bool,
-    ) -> Option<io::Result<T>> {
+    pub async fn keep_spare(&self) -> Option<io::Result<()>> {
         let (reply, answer) = oneshot::channel();
-        self.shared().inbox.request(Request::Spare(Box::new(move |disk| {
-            let mut result = None;
-            let kept = disk.keep_spare_if(|spare| {
-                let compared =
-                    catch_panic(|| Ok(compare(spare))).unwrap_or_else(|panic| Err(io::Error::other(panic)));
-                result.insert(compared).as_ref().is_ok_and(differs)
-            });
-            let _ = reply.send(result.map(|result| kept.and(result)));
-        })));
-        answer.await.ok()?
+        self.shared().inbox.request(Request::KeepSpare(reply));
+        answer.await.ok()
     }
 
     /// The repairs of this node's state machine.

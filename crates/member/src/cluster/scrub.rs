@@ -305,7 +305,12 @@ impl<'a> Pass<'a> {
             let max_bytes = self.rate().clamp(STEP_BYTES, STORE_STEP_BYTES);
             let shrink = self.cluster.options.shrink;
             let max_bytes = shrink.limit("scrub.store", max_bytes, 64 << 10..=1 << 20);
-            match self.step_store(scrubber, from, max_bytes).await? {
+            let disk = repairs.history.disk();
+            let step = quorate_env::spawn_blocking(move || {
+                let spare = disk.and_then(|disk| disk.open(SPARE, false).ok());
+                step(&scrubber, spare, &from, max_bytes)
+            });
+            match step.await.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
                 // A snapshot has replaced the store.
                 Ok(None) => {}
                 Ok(Some(ScrubStep {
@@ -319,9 +324,11 @@ impl<'a> Pass<'a> {
                             revision,
                             "the store differs from the one that it has replaced, so either is wrong: see `quorate diff`"
                         );
-                        self.damage.push(format!(
-                            "revision {revision} differs in the replaced store, which is kept"
-                        ));
+                        self.damage
+                            .push(format!("revision {revision} differs in the replaced store"));
+                        if let Err(error) = self.cluster.node().keep_spare().await.ok_or(Error::Stopped)? {
+                            tracing::warn!(%error, "cannot rename the replaced store yet");
+                        }
                     }
                     if let Some(next) = &next {
                         let saved_position = Some(next.to_bytes());
@@ -344,31 +351,6 @@ impl<'a> Pass<'a> {
                     return Ok((!is_repaired).then(|| damage.to_string()));
                 }
             }
-        }
-    }
-
-    /// One [`step`], which keeps a spare that contradicts the store.
-    async fn step_store(
-        &self,
-        scrubber: Scrubber,
-        from: ScrubPosition,
-        max_bytes: u64,
-    ) -> Result<io::Result<Option<ScrubStep>>, Error> {
-        let compare = move |spare| step(&scrubber, spare, &from, max_bytes);
-        let differs = |step: &Option<ScrubStep>| step.as_ref().is_some_and(|it| it.contradicted.is_some());
-        let disk = self.cluster.repairs().history.disk();
-        let first = quorate_env::spawn_blocking(move || {
-            let spare = disk.and_then(|disk| disk.open(SPARE, false).ok());
-            (compare(spare), compare)
-        });
-        match first.await {
-            // The spare may have been replaced since, so the node repeats the step while it prevents that.
-            Ok((Ok(step), compare)) if differs(&step) => {
-                let repeated = self.cluster.node().compare_spare(compare, differs);
-                repeated.await.ok_or(Error::Stopped)
-            }
-            Ok((step, _)) => Ok(step),
-            Err(panic) => Ok(Err(io::Error::other(panic))),
         }
     }
 

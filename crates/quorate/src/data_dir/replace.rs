@@ -23,7 +23,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::disk::{is_full, keep_outvoted};
-use quorate_base::{Damage, Disk, DiskFile, LogId, StateMachine};
+use quorate_base::{Damage, Disk, LogId, StateMachine};
 use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
@@ -43,6 +43,8 @@ struct Names {
     damaged: &'static str,
 }
 
+const CHECKPOINT: &str = "checkpoint";
+
 const STATES: [Names; 2] = [
     Names {
         current: "store",
@@ -51,7 +53,7 @@ const STATES: [Names; 2] = [
         damaged: "store.corrupt",
     },
     Names {
-        current: "checkpoint",
+        current: CHECKPOINT,
         old: "checkpoint.displaced",
         spare: "checkpoint.spare",
         damaged: "checkpoint.damaged",
@@ -61,7 +63,7 @@ const STATES: [Names; 2] = [
 /// A machine may hand out other work before its flush, and on a full disk it never finishes.
 const MAX_FLUSH_JOBS: usize = 8;
 
-/// See the module. Only the start and then the flusher call its own methods, except [`note`](StateDisk::note).
+/// See the module. Only the start and then the flusher call its own methods, except those that only note something.
 #[derive(Clone, Debug)]
 pub(crate) struct StateDisk {
     disk: Arc<dyn Disk>,
@@ -78,6 +80,10 @@ struct Own {
     outgoing: Mutex<Option<Outgoing>>,
     /// The spare differs from the state, and has not been renamed yet.
     is_contradicted: AtomicBool,
+    /// The machine has looked for [`CHECKPOINT`], so it saves its state there.
+    uses_checkpoint: AtomicBool,
+    /// The flush before this replacement wrote the checkpoint. Held while that is deleted.
+    has_flushed: Mutex<bool>,
     host: Arc<Host>,
 }
 
@@ -124,6 +130,8 @@ impl StateDisk {
             placeholders: Placeholders::new(disk.clone()),
             outgoing: Mutex::default(),
             is_contradicted: AtomicBool::default(),
+            uses_checkpoint: AtomicBool::default(),
+            has_flushed: Mutex::default(),
             host,
         });
         StateDisk { disk, own }
@@ -153,10 +161,7 @@ impl StateDisk {
     pub(crate) fn recover(&self) {
         let disposal = self.recorded_disposal();
         self.note(disposal);
-        if let Err(error) = self
-            .settle(disposal)
-            .and_then(|()| self.own.placeholders.recover())
-        {
+        if let Err(error) = self.tidy(disposal).and_then(|()| self.own.placeholders.recover()) {
             tracing::warn!(%error, "cannot rename the files of an interrupted snapshot or salvage");
         }
     }
@@ -178,9 +183,15 @@ impl StateDisk {
         disposal: Disposal,
     ) -> io::Result<Replacement<'_>> {
         let files = self.disk.list()?;
-        // A disputed state may have no file yet, and most small replicas have none.
-        if self.keeps(disposal) || self.is_replica() || STATES.iter().any(|names| has(&files, names.current))
-        {
+        let becomes_spare = if self.is_replica() {
+            // Most small replicas have no file yet. No other file than the checkpoint could give way to the restore.
+            self.own.uses_checkpoint.load(SeqCst)
+        } else {
+            STATES.iter().any(|names| has(&files, names.current))
+        };
+        *lock(&self.own.has_flushed) = false;
+        // A disputed state may have no file yet.
+        if self.keeps(disposal) || becomes_spare {
             flush(machine)?;
         }
         let outgoing = if machine.applied() == LogId::ZERO {
@@ -219,8 +230,21 @@ impl StateDisk {
         self.keep_contradicted()?;
         let files = self.disk.list()?;
         self.settle_spare(&files, disposal)?;
-        for names in STATES.iter().filter(|names| has(&files, names.old)) {
-            if has(&files, names.current) {
+        self.settle_old(&files, disposal)
+    }
+
+    /// Like [`settle`](Self::settle), but leaves the spare of a replica, whose dispute may end without a replacement.
+    fn tidy(&self, disposal: Disposal) -> io::Result<()> {
+        if self.is_replica() {
+            self.settle_old(&self.disk.list()?, disposal)
+        } else {
+            self.settle(disposal)
+        }
+    }
+
+    fn settle_old(&self, files: &[String], disposal: Disposal) -> io::Result<()> {
+        for names in STATES.iter().filter(|names| has(files, names.old)) {
+            if has(files, names.current) {
                 self.retire(names.old, names, disposal)?;
             } else {
                 self.rename_durably(names.old, names.current)?;
@@ -250,26 +274,13 @@ impl StateDisk {
         Ok(())
     }
 
-    /// Keeps the spare and its segments for the operator if it `differs` from the state. It does not give way meanwhile.
-    pub(crate) fn keep_spare_if(
-        &self,
-        differs: impl FnOnce(Option<Arc<dyn DiskFile>>) -> bool,
-    ) -> io::Result<()> {
-        let was_contradicted = {
-            let _deleting = lock(&self.own.host.deleting);
-            self.own.is_contradicted.swap(true, SeqCst)
-        };
-        let spare = STATES
-            .iter()
-            .find_map(|names| self.disk.open(names.spare, false).ok());
-        self.own
-            .is_contradicted
-            .store(differs(spare) || was_contradicted, SeqCst);
-        self.keep_contradicted()
+    /// Protects the spare and its segments from now on, also from what the flusher has queued.
+    pub(crate) fn note_contradiction(&self) {
+        self.own.is_contradicted.store(true, SeqCst);
     }
 
-    /// After an error, this is repeated before anything can replace or delete the spare.
-    fn keep_contradicted(&self) -> io::Result<()> {
+    /// Keeps a contradicted spare for the operator. This runs before anything can replace or delete the spare.
+    pub(crate) fn keep_contradicted(&self) -> io::Result<()> {
         if self.own.is_contradicted.load(SeqCst) {
             self.settle_spare(&self.disk.list()?, Disposal::Keep)?;
             self.own.is_contradicted.store(false, SeqCst);
@@ -296,7 +307,7 @@ impl StateDisk {
                 self.retire(names.damaged, names, disposal)?;
             }
         }
-        self.settle(disposal)
+        self.tidy(disposal)
     }
 
     fn retire(&self, file: &str, names: &Names, disposal: Disposal) -> io::Result<()> {
@@ -311,7 +322,7 @@ impl StateDisk {
         disposal == Disposal::Keep || self.is_disputed(self.own.replica)
     }
 
-    fn is_disputed(&self, replica: Option<Owner>) -> bool {
+    pub(crate) fn is_disputed(&self, replica: Option<Owner>) -> bool {
         lock(&self.own.host.disputed).contains(&replica)
     }
 
@@ -334,8 +345,18 @@ impl StateDisk {
         let deleted = self.own.host.deleted.load(SeqCst);
         match operation() {
             Err(error) if is_full(&error) && !self.is_replica() && self.give_way()? > deleted => operation(),
+            Err(error) if is_full(&error) && self.is_replica() && self.remove_outgoing()? => operation(),
             done => done,
         }
+    }
+
+    /// Deletes a checkpoint that was written only to become the spare, since a replica's restore cannot wait for space.
+    /// After a crash, the snapshot is still staged.
+    #[cold]
+    fn remove_outgoing(&self) -> io::Result<bool> {
+        let has_flushed = lock(&self.own.has_flushed);
+        let is_undisputed = matches!(*self.outgoing(), Some(Outgoing::State(it)) if !self.keeps(it));
+        Ok(*has_flushed && is_undisputed && self.remove_spare(CHECKPOINT)?)
     }
 
     /// Deletes the undisputed spares of all groups. Returns how many have given way so far.
@@ -397,6 +418,17 @@ pub(crate) fn is_spare(name: &str) -> bool {
     STATES.iter().any(|names| names.spare == name)
 }
 
+/// Keeps the spare of a disputed replica that is not running. Its files on `disk` have this prefix.
+pub(crate) fn keep_spare(disk: &dyn Disk, prefix: &str) -> io::Result<()> {
+    for names in &STATES {
+        let [spare, current] = [names.spare, names.current].map(|name| format!("{prefix}{name}"));
+        if placeholders::len(disk, &spare)?.is_some() {
+            keep_outvoted(disk, &spare, &current)?;
+        }
+    }
+    Ok(())
+}
+
 /// Returns whether the file existed.
 pub(crate) fn remove_if_present(disk: &dyn Disk, name: &str) -> io::Result<bool> {
     match disk.remove(name) {
@@ -406,12 +438,19 @@ pub(crate) fn remove_if_present(disk: &dyn Disk, name: &str) -> io::Result<bool>
 }
 
 /// The first step of a salvage. The salvaged state need not descend from the spare, so a difference would mean nothing.
-/// The spare may also have what the salvage loses, so it must no longer give way.
+/// The spare and its segments may also have what the salvage loses, so they must no longer give way.
 pub(crate) fn set_spare_aside(disk: Arc<dyn Disk>) -> io::Result<()> {
     let states = StateDisk::new(disk.clone());
     let disposal = states.recorded_disposal();
     states.note(disposal);
     states.settle(disposal)?;
+    let mut files = disk.list()?;
+    files.retain(|name| is_spare(name) || is_held_segment(name, SPARE_SEGMENT));
+    // Placeholders alone stand only for the log that the salvage sets aside anyway.
+    if files.iter().any(|name| states.has_data(name).unwrap_or(true)) {
+        let mut segments = files.iter().filter(|name| !is_spare(name));
+        segments.try_for_each(|name| states.own.placeholders.keep(name))?;
+    }
     for names in &STATES {
         if states.has_data(names.spare)? {
             disk.rename(names.spare, &format!("{SET_ASIDE}{}", names.spare))?;

@@ -19,7 +19,7 @@ use crate::group::driver::Slice;
 use crate::group::mailbox::Reply;
 use crate::group::membership::Membership;
 use crate::group::raft_state::RaftState;
-use crate::host::flusher::{Flushed, SpareFn};
+use crate::host::flusher::Flushed;
 use crate::host::work::Report;
 use crate::repair::{Audit, CompareError};
 
@@ -61,7 +61,7 @@ pub(crate) enum Request<S: StateMachine> {
     RaftState(oneshot::Sender<Result<RaftState, ReadError>>),
     Checkpoint(CheckpointReply),
     Compare(CompareReply),
-    Spare(SpareFn),
+    KeepSpare(oneshot::Sender<std::io::Result<()>>),
     /// It is answered once the witness's status reflects a new check.
     CheckWitness(oneshot::Sender<()>),
     Transfer(Option<NodeId>),
@@ -91,7 +91,7 @@ impl<S: StateMachine> Request<S> {
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
             | Request::CacheOverflow(_)
-            | Request::Spare(_)
+            | Request::KeepSpare(_)
             | Request::Shutdown => false,
         }
     }
@@ -123,7 +123,7 @@ impl<S: StateMachine> Request<S> {
             | Request::AvoidLeading(_)
             | Request::AllowLag(..)
             | Request::CacheOverflow(_)
-            | Request::Spare(_)
+            | Request::KeepSpare(_)
             | Request::Shutdown => {}
         }
     }

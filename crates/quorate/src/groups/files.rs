@@ -9,7 +9,8 @@ use quorate_base::disk::OUTVOTED;
 use quorate_base::{Damage, Disk, DiskFile, GroupId, NodeId};
 use quorate_node::repair::{LEDGER, Ledger};
 
-use crate::data_dir::replace::{StateDisk, is_spare, remove_if_present};
+use super::dispute;
+use crate::data_dir::replace::{StateDisk, is_spare, keep_spare, remove_if_present};
 
 /// A group, and the ID of its replica.
 pub(crate) type Owner = (GroupId, NodeId);
@@ -50,12 +51,17 @@ impl Files {
     ) -> io::Result<Arc<Files>> {
         let mut names = BTreeSet::new();
         let mut has_removed = false;
-        for name in disk.list()? {
+        let files = disk.list()?;
+        for (owner, name) in files.iter().filter_map(|name| split_owner(name)) {
+            if name == dispute::FILE && !is_in_log(owner.0, owner.1) {
+                keep_spare(&disk, &prefix(owner))?;
+            }
+        }
+        for name in files {
             match split_owner(&name) {
                 Some(((group, replica), _)) if is_in_log(group, replica) => drop(names.insert(name)),
                 Some(_) if !name.contains(OUTVOTED) => {
-                    disk.remove(&name)?;
-                    has_removed = true;
+                    has_removed |= remove_if_present(&disk, &name)?;
                 }
                 _ => {}
             }
@@ -86,6 +92,7 @@ impl ReplicaDisk {
     /// Removes all files but outvoted states, which only an operator deletes. That need not be durable, since the next
     /// start would remove them again.
     pub(super) fn clear(&self) -> io::Result<()> {
+        self.keep_disputed_spare()?;
         self.list()?
             .iter()
             .filter(|name| !name.contains(OUTVOTED))
@@ -104,6 +111,7 @@ impl ReplicaDisk {
     /// ledger is written first and removed last, so that a crash cannot leave a part of the state that looks intact.
     pub(super) fn set_aside(&self, damage: Damage, nonce: u64) -> io::Result<()> {
         const ASIDE: &str = "damaged-";
+        self.keep_disputed_spare()?;
         let mut ledger = Ledger::default();
         ledger.open(damage);
         ledger.save(self)?;
@@ -115,6 +123,13 @@ impl ReplicaDisk {
         self.sync_dir()?;
         self.remove(LEDGER)?;
         self.sync_dir()
+    }
+
+    fn keep_disputed_spare(&self) -> io::Result<()> {
+        if self.files.disk.is_disputed(Some(self.owner)) || dispute::is_recorded(self)? {
+            keep_spare(self, "")?;
+        }
+        Ok(())
     }
 
     fn rename_to(&self, from: &str, to: String) -> io::Result<()> {
@@ -203,6 +218,17 @@ mod tests {
                 .unwrap();
             owner.clear().unwrap();
             assert!(owner.list().unwrap().is_empty());
+        }
+    }
+
+    #[test]
+    fn the_spare_of_a_disputed_replica_survives_its_removal() {
+        for is_in_log in [false, true] {
+            let names = ["checkpoint.spare", dispute::FILE];
+            let disk = MemDisk::of(&names.map(|name| (format!("group-1.1-{name}"), vec![1])).into()).shared();
+            let files = Files::open(StateDisk::new(disk.clone()), |_, _| is_in_log).unwrap();
+            files.of(GroupId(1), NodeId(1)).clear().unwrap();
+            assert_eq!(disk.list().unwrap(), ["group-1.1-checkpoint.outvoted-1"]);
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_base::disk::is_full;
-use quorate_base::{Damage, DamageKind, Disk, Job, LogId, StateMachine};
+use quorate_base::{Damage, DamageKind, Job, LogId, StateMachine};
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 use quorate_node::repair::{Ledger, RepairEvent};
@@ -20,9 +20,6 @@ use crate::groups::dispute;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging;
 use crate::host::work::catch_task_panic;
-
-/// Work on the files of replaced states. It reports its own result, and must not panic.
-pub(crate) type SpareFn = Box<dyn FnOnce(&StateDisk) + Send>;
 
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {
@@ -115,9 +112,11 @@ impl<S: StateMachine> Flusher<S> {
         }
     }
 
-    pub(crate) fn with_spare(&self, work: SpareFn) {
+    /// See [`Handle::keep_spare`](crate::Handle::keep_spare).
+    pub(crate) fn keep_spare(&self, reply: oneshot::Sender<io::Result<()>>) {
         let disk = self.disk.clone();
-        self.lane.put(move || work(&disk));
+        disk.note_contradiction();
+        self.lane.put(move || drop(reply.send(disk.keep_contradicted())));
     }
 
     pub(crate) fn put(&self, op: FlushOp<S>) {
@@ -160,7 +159,7 @@ async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &
             let restore = async {
                 if disk.is_replica() && disposal == Disposal::Keep {
                     // The dispute may have begun in this turn, or on a full disk.
-                    record_dispute(disk, true)?;
+                    dispute::record(disk, true).and(disk.settle(disposal))?;
                     staging::restore(disk, waiting, |staged| {
                         restore_and_keep(&mut *machine, at, staged)
                     })
@@ -184,7 +183,7 @@ async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &
             let settled = disk.settle(disposal);
             Flushed::History(file.save(disk).and(settled))
         }
-        FlushOp::Dispute(is_disputed) => Flushed::Dispute(record_dispute(disk, is_disputed)),
+        FlushOp::Dispute(is_disputed) => Flushed::Dispute(dispute::record(disk, is_disputed)),
         FlushOp::Ledger(ledger) => {
             let is_unreadable = ledger
                 .damage()
@@ -193,11 +192,6 @@ async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &
             Flushed::Ledger(ledger.save(disk).and(held))
         }
     }
-}
-
-/// A dispute keeps the spare, even if the disk has no space for the record.
-fn record_dispute(disk: &StateDisk, is_disputed: bool) -> io::Result<()> {
-    dispute::record(disk, is_disputed).and(disk.settle(Disposal::of(is_disputed, false)))
 }
 
 /// Has the machine itself keep its disputed state, with the calls of a repair. Its files may have any names.
@@ -228,10 +222,13 @@ fn rebuild<S: StateMachine>(
     mut machine: Box<S>,
     (at, level): (LogId, u32),
     (expected, keeps_damaged): (u64, bool),
-    disk: &dyn Disk,
+    disk: &StateDisk,
 ) -> Flushed<S> {
     // On a full disk the node gets the machine back, so that it reports that and frees the staging file.
     let rebuilt = quorate_node::staging::restore(disk, |staged| {
+        if keeps_damaged && disk.is_replica() {
+            disk.settle(Disposal::Keep)?;
+        }
         // A machine keeps one copy at a time, and one that an earlier repair has left would take the place of this one.
         if keeps_damaged {
             machine.keep_damaged()?;
@@ -283,8 +280,10 @@ mod tests {
     use std::sync::mpsc;
 
     use bytes::Bytes;
+    use quorate_base::{Disk, GroupId, NodeId};
     use quorate_node::Staging;
     use quorate_node::event::StageOp;
+    use quorate_testkit::disk::MemDisk;
 
     use super::*;
     use crate::host::disk::DirDisk;
@@ -317,5 +316,38 @@ mod tests {
             repair: None,
         });
         assert_eq!(reports.recv(), Ok((true, Vec::new())));
+    }
+
+    fn with_spare() -> StateDisk {
+        StateDisk::new(MemDisk::of(&[("store.spare".to_owned(), vec![1])].into()).shared())
+    }
+
+    #[test]
+    fn a_contradicted_spare_survives_what_was_queued_earlier() {
+        let disk = with_spare();
+        let (flusher, _gone) = Flusher::<Idle>::spawn(disk.clone(), None, drop).unwrap();
+        let ((resume, paused), (reply, answer)) = (mpsc::channel(), oneshot::channel());
+        flusher.lane.put(move || paused.recv().unwrap());
+        flusher.put(FlushOp::Retire {
+            disposal: Disposal::Delete,
+            was_missing: false,
+        });
+        flusher.keep_spare(reply);
+        resume.send(()).unwrap();
+        answer.blocking_recv().unwrap().unwrap();
+        assert_eq!(disk.list().unwrap(), ["store.outvoted-1"]);
+    }
+
+    #[tokio::test]
+    async fn a_dispute_that_replaces_nothing_leaves_the_spare_despite_a_restart() {
+        let host = with_spare();
+        let disk = host.for_replica((GroupId(1), NodeId(1)), Arc::new(host.clone()));
+        for is_disputed in [true, false] {
+            carry_out::<Idle>(FlushOp::Dispute(is_disputed), &disk, &Weak::new()).await;
+            disk.recover();
+            disk.retire_damaged(Disposal::of(is_disputed, false), false)
+                .unwrap();
+        }
+        assert_eq!(disk.list().unwrap(), ["store.spare"]);
     }
 }

@@ -63,6 +63,8 @@ pub struct Host<'a> {
     pub opened: Arc<Mutex<BTreeSet<GroupId>>>,
     /// Replaces the default from the next start on.
     pub log_budget: Cell<Option<u64>>,
+    /// The same for the request timeout.
+    pub timeout: Cell<Option<Duration>>,
     /// What the next write also appends on this host, so that its state diverges. With `None`, states have no hash.
     pub surplus: Surplus,
     current: RefCell<Option<Started>>,
@@ -88,6 +90,7 @@ impl<'a> Host<'a> {
             is_lost: Cell::new(false),
             opened: Arc::default(),
             log_budget: Cell::default(),
+            timeout: Cell::default(),
             surplus: Arc::default(),
             current: RefCell::default(),
         }
@@ -117,6 +120,7 @@ impl<'a> Host<'a> {
             .listen(0, &address(self.id), process.life.clone());
         let builder = Builder::new(self.id, 1, DATA)
             .transport(port.clone())
+            .configure(|config| config.timeout = self.timeout.get().unwrap_or(config.timeout))
             .log_retention(4, 1 << 10);
         let builder = (1..=HOSTS)
             .map(NodeId)

@@ -171,3 +171,25 @@ fn a_read_that_a_starting_host_has_held_times_out_as_early_as_a_later_one() {
     });
     run.expect_success(0);
 }
+
+#[test]
+fn a_proposal_that_a_starting_host_has_held_has_time_left_without_a_catalog() {
+    let run = World::run(0, async |world| {
+        let fleet = Fleet::new(world);
+        create_group(&fleet, 1).await;
+        fleet.hosts.iter().for_each(Host::kill);
+        let host = &fleet.hosts[0];
+        // The host needs longer than this to find that the catalog is down.
+        let timeout = Duration::from_millis(800);
+        host.timeout.set(Some(timeout));
+        host.start();
+        while host.groups().is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        let began = Instant::now();
+        assert!(fleet.write(host, AIMED).await);
+        assert!(began.elapsed() < timeout * 3 / 4);
+        Ok(())
+    });
+    run.expect_success(0);
+}

@@ -3,14 +3,18 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 
 use quorate_base::{Disk, DiskFile};
 
-use super::{STATES, StateDisk};
+use super::{CHECKPOINT, STATES, StateDisk, lock};
 use crate::data_dir::files::{SPARE_SEGMENT, is_held_segment, is_segment};
 
 impl Disk for StateDisk {
     fn open(&self, name: &str, create: bool) -> io::Result<Arc<dyn DiskFile>> {
+        if name == CHECKPOINT {
+            self.own.uses_checkpoint.store(true, SeqCst);
+        }
         let file = self.with_space(|| self.disk.open(name, create))?;
         let disk = self.clone();
         Ok(Arc::new(File { file, disk }))
@@ -22,6 +26,9 @@ impl Disk for StateDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let outgoing = *self.outgoing();
+        if to == CHECKPOINT {
+            *lock(&self.own.has_flushed) = outgoing.is_none();
+        }
         match STATES.iter().find(|names| names.current == to).zip(outgoing) {
             Some((names, outgoing)) => self.swap(from, names, outgoing),
             None => self.with_space(|| self.disk.rename(from, to)),

@@ -337,14 +337,16 @@ fn a_contradicted_spare_is_kept_with_its_log_after_a_fault_at_any_step() {
         ] {
             quorate_base::disk::replace_file(&member.disk, name, "new", data.as_bytes()).unwrap();
         }
-        let kept = member.disk.keep_spare_if(|_| {
-            assert_eq!(member.disk.give_way().unwrap(), 0);
-            member.medium.fail_at(nth, Fault::Nothing(io::ErrorKind::Other));
-            true
-        });
+        member.disk.note_contradiction();
+        assert_eq!(member.disk.give_way().unwrap(), 0);
+        member.medium.fail_at(nth, Fault::Nothing(io::ErrorKind::Other));
+        let kept = member.disk.keep_contradicted();
         for seed in 0..16 {
             let restarted = Member::start(member.medium.after_random_crash(seed));
-            restarted.disk.keep_spare_if(|spare| spare.is_some()).unwrap();
+            if restarted.disk.has_data("checkpoint.spare").unwrap() {
+                restarted.disk.note_contradiction();
+                restarted.disk.keep_contradicted().unwrap();
+            }
             restarted.disk.give_way().unwrap();
             for value in ["first", "log", "earlier"] {
                 assert!(
@@ -366,13 +368,6 @@ fn a_contradicted_spare_is_kept_with_its_log_after_a_fault_at_any_step() {
 }
 
 #[test]
-fn a_spare_that_agrees_still_gives_way() {
-    let disk = Member::with_spare().disk;
-    disk.keep_spare_if(|_| false).unwrap();
-    assert_eq!(disk.give_way().unwrap(), 1);
-}
-
-#[test]
 fn the_spare_of_a_replica_gives_way_unless_its_own_dispute_is_noted_or_recorded() {
     let names = [
         "group-1.1-checkpoint.spare",
@@ -387,4 +382,36 @@ fn the_spare_of_a_replica_gives_way_unless_its_own_dispute_is_noted_or_recorded(
         .note(Keep);
     assert_eq!(host.give_way().unwrap(), 1);
     assert_eq!(host.list().unwrap(), names[1..]);
+}
+
+#[test]
+fn the_flushed_state_of_a_replica_gives_way_to_its_restore_unless_it_is_disputed() {
+    for (disposal, kib, is_restored, copies) in
+        [(Spare, 160, true, 1), (Spare, 96, true, 0), (Keep, 96, false, 1)]
+    {
+        let medium = MemDisk::default();
+        medium.set_capacity(Some(kib << 10));
+        let host = StateDisk::new(medium.shared());
+        let disk = host.for_replica((GroupId(1), NodeId(1)), Arc::new(host.clone()));
+        let machine = Checkpointed::open(Arc::new(disk.clone()), Last(Vec::new())).unwrap();
+        let mut member = Member {
+            medium,
+            disk,
+            machine,
+        };
+        let [old, new] = ["a", "b"].map(|text| text.repeat(64 << 10));
+        member.machine.apply(LogId::new(1, 1), &old.clone().into());
+        assert_eq!(member.restore(&new, disposal).is_ok(), is_restored);
+        assert_eq!(member.files_with(&old).len(), copies);
+    }
+}
+
+#[test]
+fn a_salvage_keeps_the_segments_of_the_spare_unless_all_its_files_are_empty() {
+    for (store, log, is_kept) in [("data", "", true), ("", "data", true), ("", "", false)] {
+        let files = [("store.spare", store), ("wal-0000000000000001.spare", log)];
+        let medium = MemDisk::of(&files.map(|(name, data)| (name.to_owned(), data.into())).into());
+        set_spare_aside(medium.shared()).unwrap();
+        assert_eq!(medium.files().contains_key("wal-0000000000000001.kept"), is_kept);
+    }
 }

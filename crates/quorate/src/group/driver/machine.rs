@@ -28,7 +28,7 @@ use crate::group::handle::Shared;
 use crate::group::inbox::{CheckpointReply, Done, ReadFn};
 use crate::group::status::Space;
 use crate::host::executor::{Placement, Spawner};
-use crate::host::flusher::{FlushOp, Flusher, SpareFn};
+use crate::host::flusher::{FlushOp, Flusher};
 use crate::host::pool::Lane;
 
 use crate::host::work::{Report, catch_panic};
@@ -405,8 +405,8 @@ impl<S: StateMachine> MachineHost<S> {
         self.checkpoint(None);
     }
 
-    pub(crate) fn with_spare(&self, work: SpareFn) {
-        self.flusher.with_spare(work);
+    pub(crate) fn keep_spare(&self, reply: oneshot::Sender<std::io::Result<()>>) {
+        self.flusher.keep_spare(reply);
     }
 
     pub(crate) fn save_ledger(&self, ledger: Ledger) {

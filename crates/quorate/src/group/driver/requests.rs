@@ -91,7 +91,7 @@ impl<S: StateMachine> Driver<S> {
                 Request::RaftState(reply) => drop(reply.send(Ok(self.raft_state()))),
                 Request::Checkpoint(reply) => self.machine.checkpoint(Some(reply)),
                 Request::Compare(reply) => self.request_comparison(reply),
-                Request::Spare(work) => self.machine.with_spare(work),
+                Request::KeepSpare(reply) => self.machine.keep_spare(reply),
                 Request::Transfer(to) => self.request_transfer(now, to),
                 Request::LeaveFullDisk(to) => {
                     let to = self.attachment.member_id(self.node.raft().config(), to);
