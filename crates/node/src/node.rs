@@ -738,14 +738,15 @@ impl Node {
         self.proposals.link_down(peer, &mut self.out);
         self.outgoing.link_down(peer);
         self.changes.link_down(peer, &mut self.out);
-        let matched = self
-            .raft
-            .peers()
-            .find(|(id, _)| *id == peer)
-            .map(|(_, peer)| peer.matched);
-        if let Some(matched) = matched {
+        if let Some((_, progress)) = self.raft.peers().find(|(id, _)| *id == peer) {
             reached!("node.link.down_to_follower");
-            self.appends.lost(peer, matched.next(), &mut self.out);
+            // Before the first acknowledgement, only a probe is lost. Going back to the first entry would take a snapshot.
+            let first = if progress.matched == Index::ZERO {
+                progress.next
+            } else {
+                progress.matched.next()
+            };
+            self.appends.lost(peer, first, &mut self.out);
         }
     }
 

@@ -28,6 +28,22 @@ fn a_follower_too_far_behind_gets_a_snapshot_and_continues_from_there() {
 }
 
 #[test]
+fn a_link_that_breaks_before_the_first_acknowledgement_causes_no_snapshot() {
+    let (mut cluster, follower, leader) = one_behind(small);
+    cluster.heal();
+    cluster.converge();
+    cluster.isolate(follower);
+    cluster.crash(leader);
+    cluster.start(leader);
+    let leader = cluster.elect();
+    cluster.step(leader, Event::LinkDown(NodeId(follower)));
+    cluster.heal();
+    let traffic = Traffic::of(&mut cluster);
+    cluster.converge();
+    assert_eq!(traffic.begins(), 0);
+}
+
+#[test]
 fn a_wiped_member_gets_a_snapshot() {
     let (mut cluster, slow, _) = one_behind(small);
     cluster.crash(slow);
