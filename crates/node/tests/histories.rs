@@ -11,7 +11,7 @@ use quorate_node::repair::{
 };
 use quorate_node::{Event, Failure, Node, NodeConfig, Reason};
 
-use crate::common::{Cluster, Outcome};
+use crate::common::{Cluster, Outcome, append, noop_after, peer};
 
 const SECOND: u64 = 1_000_000_000;
 
@@ -264,6 +264,23 @@ fn a_fork_with_equal_terms_is_recognized_by_their_numbers() {
         members.status[&successor].conflicts,
         [(NodeId(survivor), Relation::Forked)].into()
     );
+}
+
+#[test]
+fn a_member_takes_no_entries_from_a_second_leader_of_its_term() {
+    for has_led in [false, true] {
+        let mut members = Members::new(3, |_| {});
+        let (leader, follower) = (members.cluster.leader().unwrap(), members.cluster.follower());
+        let (id, rival) = (if has_led { leader } else { follower }, 6 - leader - follower);
+        members.cluster.isolate(id);
+        members.pass(5);
+        let last = members.node(id).raft().last();
+        let message = append(last.term, last, vec![noop_after(last)], last.index);
+        members.cluster.step(id, peer(rival, message));
+        members.turn();
+        assert_eq!(members.node(id).raft().last(), last);
+        assert!(members.contradicted[&id].contains("have both led"));
+    }
 }
 
 #[test]

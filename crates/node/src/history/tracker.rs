@@ -81,6 +81,8 @@ pub(crate) struct Tracker {
     suspended_until: Option<Nanos>,
     /// The latest term of which a committed entry was observed.
     observed_term: Term,
+    /// The latest term with a known leader, and the first leader that was known in it.
+    led: (Term, NodeId),
     next_update: Nanos,
     next_announcement: Nanos,
     is_contradicted: bool,
@@ -111,6 +113,7 @@ impl Tracker {
             copied_at: raft.log().base().last.index,
             suspended_until: None,
             observed_term: Term::ZERO,
+            led: (Term::ZERO, NodeId::ZERO),
             next_update: 0,
             next_announcement: 0,
             is_contradicted: false,
@@ -232,14 +235,30 @@ impl Tracker {
         self.saved = None;
     }
 
+    pub(crate) fn note_leader(&mut self, raft: &Raft) {
+        if let Some(leader) = raft.leader().filter(|_| raft.term() > self.led.0) {
+            self.led = (raft.term(), leader);
+        }
+    }
+
     /// Checks entries that `leader` has in its log. Returns false if this member must not follow it.
     pub(crate) fn check_leader(
         &mut self,
         raft: &Raft,
-        leader: NodeId,
+        (leader, term): (NodeId, Term),
         entries: impl IntoIterator<Item = LogId>,
         ops: &mut Vec<RepairOp>,
     ) -> bool {
+        self.note_leader(raft);
+        // Their entries have equal IDs, so Raft would mix the two logs. A leader ignores its rival until it steps down.
+        let is_rival = term == self.led.0 && leader != self.led.1;
+        if is_rival && raft.last().term == term && raft.role() != RoleKind::Leader {
+            let why = format!(
+                "members {:x} and {:x} have both led in term {term}. A clone or an older copy of a member has probably voted",
+                self.led.1.0, leader.0
+            );
+            self.stop_because(&why, ops);
+        }
         let log = raft.log();
         let committed = log.id_at(raft.commit()).expect("the log has its commit index");
         // Every later leader has this member's committed entries (§3.6.3), and terms never fall along a log.
@@ -264,16 +283,22 @@ impl Tracker {
     }
 
     fn stop(&mut self, raft: &Raft, other: &str, ops: &mut Vec<RepairOp>) {
+        let why = format!(
+            "its committed entries, up to entry {}, contradict {other}. A majority has probably lost data or was \
+             restored from older copies",
+            raft.commit()
+        );
+        self.stop_because(&why, ops);
+    }
+
+    fn stop_because(&mut self, why: &str, ops: &mut Vec<RepairOp>) {
         if std::mem::replace(&mut self.is_contradicted, true) {
             return;
         }
         // The update that follows saves the history and announces it, so that the others can report the conflict.
         (self.saved, self.next_update, self.next_announcement) = (None, 0, 0);
         ops.push(RepairOp::Contradicted(format!(
-            "its committed entries, up to entry {}, contradict {other}. A majority has probably lost data or was \
-             restored from older copies, so this member may have the only copy of acknowledged writes. Its data is \
-             unchanged",
-            raft.commit()
+            "{why}, so this member may have the only copy of acknowledged writes. Its data is unchanged"
         )));
     }
 

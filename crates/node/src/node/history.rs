@@ -42,9 +42,11 @@ impl Node {
     /// Updates the history if that is due, which is at least once a second. Take the
     /// [operations](Node::take_repair_ops) afterwards.
     pub fn update_history(&mut self, now: Nanos) {
-        let Some(tracker) = self.history.as_mut().filter(|it| it.is_due(now, &self.raft)) else {
+        let Some(tracker) = &mut self.history else { return };
+        tracker.note_leader(&self.raft);
+        if !tracker.is_due(now, &self.raft) {
             return;
-        };
+        }
         tracker.is_outdated = self
             .witness
             .as_ref()
@@ -76,7 +78,7 @@ impl Node {
     ) -> bool {
         // A deposed leader may lack committed entries. The core rejects it.
         let tracker = self.history.as_mut().filter(|_| term >= self.raft.term());
-        tracker.is_none_or(|it| it.check_leader(&self.raft, from, entries, &mut self.repairs.ops))
+        tracker.is_none_or(|it| it.check_leader(&self.raft, (from, term), entries, &mut self.repairs.ops))
     }
 
     /// Takes note of an event about a connection.
