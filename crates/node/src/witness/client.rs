@@ -153,9 +153,7 @@ impl Client {
         self.covering.update(cx, &self.reach);
         if let Some(need) = self.need(cx) {
             self.pursue(cx, need);
-        } else if self.session.pending.is_none() && cx.is_registered && cx.raft.role() != RoleKind::Candidate
-        {
-            // A candidate keeps the version of its pre-vote instead.
+        } else if self.session.pending.is_none() && cx.is_registered && !self.keeps_version(cx) {
             self.maintain(cx);
             self.session.version = None;
         }
@@ -167,6 +165,17 @@ impl Client {
         let asks_at = is_campaigning.then_some(self.reach.led_at + self.election);
         let deadlines = [Some(retry_at), Some(check_at), asks_at, self.covering.renew_at];
         self.deadline = deadlines.into_iter().flatten().filter(|at| *at > cx.now).min();
+    }
+
+    /// A takeover's next write needs no read. A candidate keeps the version of its pre-vote, and a new leader that of
+    /// its vote, while its half responds.
+    fn keeps_version(&self, cx: &Context) -> bool {
+        let raft = &*cx.raft;
+        let is_fresh =
+            self.session.version.is_some() && cx.now < self.last_number + self.latency + self.election / 2;
+        let is_new_leader =
+            || raft.role() == RoleKind::Leader && raft.log().term_at(raft.commit()) != Some(raft.term());
+        raft.role() == RoleKind::Candidate || (is_fresh && is_new_leader())
     }
 
     fn follow_config(&mut self, raft: &Raft) {
