@@ -39,6 +39,8 @@ enum Outcome {
     Recover,
     Retire,
     LookAgain,
+    /// The inspection describes a directory that is no longer there.
+    Replaced,
 }
 
 impl Rejoin {
@@ -78,6 +80,13 @@ impl Rejoin {
                 Outcome::Recover => self.recover(config, found).await?,
                 Outcome::Retire => self.loss = Some(wording::describe(Cause::Superseded, &config.members)),
                 Outcome::LookAgain => (self.loss, is_retry) = (None, true),
+                // This is as good as a restart.
+                Outcome::Replaced => {
+                    drop(found);
+                    tracing::info!("the data directory has been replaced: examining it again");
+                    directory::settled(&config.data_dir).await;
+                    (self.loss, self.last_run, self.is_damaged) = (None, None, false);
+                }
             }
         };
         if let Some(joined) = &joined {
@@ -219,6 +228,9 @@ impl Rejoin {
                     &|view| supervisor.ends_survey(view),
                 )
                 .await;
+            if found.is_outdated(&config.data_dir) {
+                return Ok(Outcome::Replaced);
+            }
             let mut action = supervisor.decide(&survey.replies);
             let cause = loop {
                 action = match action {
