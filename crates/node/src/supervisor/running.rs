@@ -41,9 +41,13 @@ impl Running {
     /// Whether half of the voters have forked from this member, and one of them leads with the witness. This member must
     /// then stop, unless it has a leader too.
     pub fn is_contradicted_by(&self, other: &View) -> bool {
+        other.leads && self.is_split_from(other)
+    }
+
+    /// Whether half of the voters have forked from this member, including that one.
+    pub fn is_split_from(&self, other: &View) -> bool {
         let own = &self.view;
         own.config.witness().is_some()
-            && other.leads
             && other.cluster == own.cluster
             && own.history.relation_to(&other.history) == Relation::Forked
             && !has_quorum(&own.config, |id| {

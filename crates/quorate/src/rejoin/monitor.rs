@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 use super::survey::{self, Contacts};
 use super::{Cause, Rejoin, wording};
 use crate::group::handle::Handle;
+use crate::group::membership::Membership;
 use crate::group::status::Status;
 use crate::host::transport::Transport;
 
@@ -120,6 +121,8 @@ async fn meet_successor<S: StateMachine>(
 ) -> Cause {
     let election = node.shared().election;
     let mut pause = election / 4;
+    // The members of a fork. Its leader may be a clone, at an address that only they have registered.
+    let mut forked = OnceLock::<Membership>::new();
     loop {
         // A successor that has kept places for the members connects to them as soon as it starts.
         let _ = timeout(pause, node.shared().met_other_cluster.notified()).await;
@@ -128,7 +131,15 @@ async fn meet_successor<S: StateMachine>(
         let addresses = absent
             .filter_map(|(id, _)| now.membership.members.get(id))
             .flat_map(|it| it.addresses.clone());
-        let addresses = Vec::from_iter(addresses);
+        let mut addresses = Vec::from_iter(addresses);
+        let is_unknown = |address: &String| {
+            now.membership
+                .members
+                .values()
+                .all(|it| !it.addresses.contains(address))
+        };
+        let others = forked.take().into_iter().flat_map(|it| it.members.into_values());
+        addresses.extend(others.flat_map(|it| it.addresses).filter(is_unknown));
         if !addresses.is_empty() {
             let own = running(node, features);
             // If both halves lead, the witness has not decided between them.
@@ -141,6 +152,8 @@ async fn meet_successor<S: StateMachine>(
                     && (leads_half || !reaches_leader(node, &node.status()))
                 {
                     found.get_or_init(|| Cause::Contradicted);
+                } else if own.is_split_from(view) {
+                    forked.get_or_init(|| Membership::of(&view.config));
                 }
                 found.get().is_some()
             })
