@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use quorate_base::{Backoff, Disk, NodeId, StateMachine};
 use quorate_env::JoinSet;
-use quorate_node::rejoin::Question;
 use quorate_node::witness::{Operation, Problem, Stored};
 use quorate_raft::witness::Record;
 use thiserror::Error;
@@ -26,7 +25,7 @@ use tracing::Instrument;
 use super::former_witness::{self, FormerWitness};
 use crate::data_dir::lock::DirLock;
 use crate::group::handle::Shared;
-use crate::host::peer::inquire::ask;
+use crate::host::peer::inquire::runs_at;
 use crate::host::transport::Transport;
 use crate::host::work::blocking;
 use crate::witness::Place;
@@ -129,15 +128,10 @@ impl<S: StateMachine> Retirement<S> {
     }
 
     async fn runs_at(&self, addresses: &[String]) -> bool {
-        for address in addresses {
-            match ask(&*self.transport, address, Question::Survey, Vec::new()).await {
-                Ok(reply) => return reply.view().is_some_and(|view| view.nonce == self.nonce),
-                // A firewall that keeps the former members out may block this connection too.
-                Err(_) if self.configured.contains(address) && has_local_listener(address) => return true,
-                Err(_) => {}
-            }
-        }
-        false
+        // A firewall that keeps the former members out may block this connection too.
+        let listens = |address: &String| self.configured.contains(address) && has_local_listener(address);
+        let is_there = runs_at(&*self.transport, self.nonce, addresses).await;
+        is_there.unwrap_or_else(|| addresses.iter().any(listens))
     }
 }
 

@@ -82,6 +82,20 @@ pub(crate) async fn ask(
         .unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
+/// Whether the process that has started with this nonce is the first to answer at these addresses. `None` if nothing answers.
+pub(crate) async fn runs_at(
+    transport: &dyn Transport,
+    nonce: Option<u64>,
+    addresses: &[String],
+) -> Option<bool> {
+    for address in addresses {
+        if let Ok(reply) = ask(transport, address, Question::Survey, Vec::new()).await {
+            return Some(reply.view().is_some_and(|view| view.nonce == nonce));
+        }
+    }
+    None
+}
+
 /// Why a connection ended before the greeting did. `hung_up` is the text for a transport that knows only that
 /// the other side has closed it.
 pub(super) fn why_gone(error: &io::Error, hung_up: &str) -> String {

@@ -16,18 +16,17 @@ use quorate_node::groups::Envelope;
 use quorate_node::handshake::{Certificate, Hello, Local, NodeInfo, Refusal, Welcome};
 use quorate_node::history::History;
 use quorate_node::message::PeerMessage;
-use quorate_node::rejoin::{Question, Reply};
 use quorate_node::rollback::Rollback;
 use quorate_raft::Membership;
 use tokio::sync::watch;
 use tracing::Instrument;
 
-use super::inquire::{ask, inquire};
+use super::inquire::{inquire, runs_at};
 use super::known_peers::KnownPeersFile;
 use super::link::{LaneLock, Link, distinct};
 use super::listen::PROGRESS;
 use super::outbox::Item;
-use super::own_addresses::OwnAddresses;
+use super::own_addresses::{OwnAddresses, is_wildcard};
 use super::requests::{PeerRequests, RequestQueue, RequestQueues};
 use super::{Lane, Runtimes};
 use crate::data_dir::kind::Kind;
@@ -226,13 +225,14 @@ impl Links {
             return false;
         };
         let nonce = dialing.myself.info.nonces.last().copied();
-        for address in addresses {
-            let reply = ask(&*dialing.transport, address, Question::Survey, Vec::new()).await;
-            if matches!(reply, Ok(Reply::Member(view)) if view.nonce == nonce) {
-                return true;
-            }
-        }
-        false
+        let is_there = runs_at(&*dialing.transport, nonce, addresses).await;
+        // Behind NAT, a node may not reach itself. If it announces no other address, a member that dials it has used these.
+        is_there.unwrap_or_else(|| {
+            let state = self.lock();
+            let is_no_other = |own: &String| addresses.contains(own) || is_wildcard(own);
+            state.own_addresses.iter().all(is_no_other)
+                && state.peers.values().any(|it| it.is_here && !it.guest)
+        })
     }
 
     /// The greeting for a connection to `to`, with all addresses of this node.

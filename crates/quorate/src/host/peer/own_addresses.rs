@@ -85,11 +85,23 @@ fn may_replace(configured: &[String], listed: &[String]) -> bool {
 
 /// Whether this address leads other machines to themselves, or nowhere.
 fn is_local(address: &str) -> bool {
+    let host = host_of(address);
+    host.eq_ignore_ascii_case("localhost")
+        || is_wildcard(address)
+        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+}
+
+/// Whether this address stands for all interfaces.
+pub(super) fn is_wildcard(address: &str) -> bool {
+    host_of(address)
+        .parse()
+        .is_ok_and(|ip: IpAddr| ip.is_unspecified())
+}
+
+fn host_of(address: &str) -> &str {
     let address = address.rsplit_once("//").map_or(address, |(_, rest)| rest);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    let ip = host.parse::<IpAddr>();
-    host.eq_ignore_ascii_case("localhost") || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
+    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 #[cfg(test)]
