@@ -162,6 +162,7 @@ impl StepDownCause {
             StepDownCause::QuorumLost
             | StepDownCause::StalledDisk
             | StepDownCause::Removed
+            | StepDownCause::Shutdown
             | StepDownCause::Witness => None,
         }
     }
@@ -215,6 +216,8 @@ pub enum StepDownCause {
     Removed,
     /// The witness has voted in a higher term.
     Witness,
+    /// It is shutting down, and has released the witness.
+    Shutdown,
 }
 
 /// Why a leader transfers leadership.

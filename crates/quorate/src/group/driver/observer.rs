@@ -12,6 +12,7 @@ use quorate_node::{PeerMessage, SnapshotOutcome};
 use quorate_raft::{self as raft, Body, Note, NoteKind};
 
 use super::Driver;
+use super::stop::Stop;
 use crate::config::Config;
 use crate::group::events::{Event, EventKind, TransferReason, WitnessEvent};
 use crate::group::membership::Membership;
@@ -127,6 +128,7 @@ impl<S: StateMachine> Driver<S> {
         let condition = Condition {
             trigger,
             is_removed: !raft.config().is_voter(raft.id()),
+            is_stopping: matches!(self.stop, Stop::Witness { .. }),
             disk_is_full: self.local.space != Space::Ok,
             disk_is_stalled: self.watchdog.has_overdue_write(now),
             avoids_leading: observer.avoids_leading || self.node.repair().is_some(),

@@ -27,6 +27,7 @@ pub(crate) enum Trigger {
 pub(super) struct Condition {
     pub trigger: Trigger,
     pub is_removed: bool,
+    pub is_stopping: bool,
     pub disk_is_full: bool,
     pub disk_is_stalled: bool,
     pub avoids_leading: bool,
@@ -119,7 +120,7 @@ impl Causes {
             }
             NoteKind::TransferGivenUp => self.transfer.take().map(|(to, _)| EventKind::TransferFailed(to)),
             NoteKind::SteppedDown(why) => {
-                let cause = self.step_down_cause(why, note.peer)?;
+                let cause = self.step_down_cause(why, note.peer, condition)?;
                 // The message that deposed this leader may have come from its successor.
                 if self.contact.is_none_or(|contact| contact.term <= note.term) {
                     (self.cause, self.reported) = (Some(ElectionCause::SteppedDown(cause)), true);
@@ -139,12 +140,18 @@ impl Causes {
         *self.cause.get_or_insert(otherwise)
     }
 
-    fn step_down_cause(&mut self, why: StepDown, peer: Option<NodeId>) -> Option<StepDownCause> {
+    fn step_down_cause(
+        &mut self,
+        why: StepDown,
+        peer: Option<NodeId>,
+        condition: Condition,
+    ) -> Option<StepDownCause> {
         Some(match (why, self.transfer.take()) {
             (StepDown::NewerTerm, Some((to, reason))) if peer == Some(to) => {
                 StepDownCause::Transfer { to, reason }
             }
             (StepDown::NewerTerm, _) => peer.map_or(StepDownCause::Witness, StepDownCause::HigherTerm),
+            (StepDown::QuorumLost, _) if condition.is_stopping => StepDownCause::Shutdown,
             (StepDown::QuorumLost, _) => StepDownCause::QuorumLost,
             (StepDown::DiskStalled, _) => StepDownCause::StalledDisk,
             (StepDown::Removed, _) => StepDownCause::Removed,

@@ -205,6 +205,7 @@ impl Describer<'_> {
             StepDownCause::HigherTerm(peer) => format!("saw a higher term from {}", self.name(peer)),
             StepDownCause::Witness => "the witness has voted for another member".to_owned(),
             StepDownCause::StalledDisk => transfer(TransferReason::StalledDisk).to_owned(),
+            StepDownCause::Shutdown => transfer(TransferReason::Shutdown).to_owned(),
             StepDownCause::Removed => transfer(TransferReason::Removed).to_owned(),
         }
     }
