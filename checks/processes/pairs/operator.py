@@ -34,6 +34,13 @@ def delete_record(cluster: Deployment, key: str) -> None:
     execute(cluster.run.quorate, "del", key, "--endpoints", cluster.witness.place.client_url)
 
 
+def move_witness(cluster: Deployment) -> None:
+    assert cluster.witness
+    endpoints = ",".join(member.place.client_url for member in cluster.running())
+    for command in (["remove"], ["add", f"{cluster.witness.place.client_url}/moved"]):
+        execute(cluster.run.quorate, "witness", *command, "--endpoints", endpoints)
+
+
 def rejoin(cluster: Deployment, member: Member, moves_data: bool = False) -> None:
     cluster.stop([member])
     if moves_data and member.data.exists():
@@ -130,6 +137,8 @@ class Operator:
                 yield "start the members that are down", partial(cluster.start, down)
         if cluster.witness and (key := re.search(r"another cluster's record\. FIX: Delete http://[^/]+/(\w+)", doctor)):
             yield "delete the former cluster's record", partial(delete_record, cluster, key[1])
+        if "A recovery has retired this record" in doctor and self.leader():
+            yield "move the witness", partial(move_witness, cluster)
         for member, log in logs.items():
             name = member.name
             if "use another data directory" in log or ("move it away" in log and self.leader()) or re.search(

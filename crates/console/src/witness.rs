@@ -101,11 +101,11 @@ pub(crate) fn assess(url: Option<String>, voters: usize, mut reports: Vec<Report
     let has_vote = is_even && (is_in_use || (!is_refusing && members.iter().all(|view| view.ready)));
     let state = if !is_even {
         if !is_in_use {
-            let fix = "Add or remove a voter, or use `quorate witness remove`.";
+            let fix = "Add a voter with `quorate member add`, or use `quorate witness remove`.";
             advice.push(Advice {
                 finding: finding(
                     Info,
-                    format!("The witness has no vote among {voters} voters."),
+                    format!("The witness has no vote, because the number of voters is {voters}."),
                     fix,
                 ),
                 remedies: Vec::new(),
@@ -150,7 +150,8 @@ fn findings_of(view: &WitnessView, kind: ProblemKind, url: &str) -> Vec<Advice> 
         let message = format!("{name} is outdated and does not serve: {cause}.");
         let fix = format!(
             "{first_step}. If the newer data is lost permanently, `quorate recover` on {name} continues from its last \
-             write (revision {} or a little later), and loses every write that was accepted since.",
+             write (revision {} or a little later), and loses every write that was accepted since. Stop {name} \
+             first, and add `--keep-members` so that the others can rejoin.",
             view.revision
         );
         let remedies = vec![(Start, None), on(name, RecoverOffline)];
@@ -225,7 +226,7 @@ impl ProblemKind {
                      replaces this one, stop {name}, move the directory away, and let it join that cluster. Otherwise \
                      move the witness to another path."
                 ),
-                vec![on(name, MoveAway)],
+                vec![on(name, MoveAway), (MoveWitness, None)],
             ),
             ProblemKind::Lost => (
                 "The leader creates a new record within a minute, once a majority of the voters is running. If it does \
@@ -251,7 +252,7 @@ impl ProblemKind {
             ),
             ProblemKind::Other => (
                 format!(
-                    "Check the store at {url}, and the credentials of {name}. Until then, do not rely on a takeover."
+                    "Check the store at {url}: its health, its free space and the credentials of {name}. Until then, do not rely on a takeover."
                 ),
                 Vec::new(),
             ),
@@ -400,7 +401,10 @@ mod tests {
             report(&foreign.to_string(), Some(ProblemKind::of(&foreign, true))),
         ]);
         let remedies = Vec::from_iter(advice.into_iter().flat_map(|it| it.remedies));
-        assert_eq!(remedies, vec![on("n1", MoveAway); 3]);
+        assert_eq!(
+            remedies,
+            vec![[on("n1", MoveAway), (MoveWitness, None)]; 3].concat()
+        );
     }
 
     #[test]

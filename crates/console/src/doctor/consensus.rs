@@ -1,6 +1,6 @@
 //! The checks of Raft itself: the quorum's margin, the connections between members, and their progress.
 
-use quorate::Remedy::{CheckAddresses, RecoverOffline, Start};
+use quorate::Remedy::{AddAgain, CheckAddresses, RecoverOffline, Start};
 use quorate_admin::cluster::{Cluster, Contact, Member, Replication};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
@@ -74,7 +74,12 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
             "An election normally ends within seconds. If this one does not, see `quorate events` and the \
              members' logs."
         };
-        return check.advise(Critical, &cluster.summary, fix, remedies);
+        let first = if margin < 0 && !evidence.witness.findings.is_empty() {
+            "Follow the findings of `witness` first: with a usable witness, half of the voters may be enough. "
+        } else {
+            ""
+        };
+        return check.advise(Critical, &cluster.summary, format!("{first}{fix}"), remedies);
     }
     let votes = |member: &Member| sets.iter().any(|voters| voters.contains(&member.id));
     let voters = sets[0].len();
@@ -132,8 +137,12 @@ pub(super) fn quorum(evidence: &Evidence, check: &mut Check) {
     }
     if let Some(down) = names(cluster, |it| is_down(it) && !votes(it)) {
         let fix = "Start each member that is down, or use `quorate member remove`. If it is running, check its \
-                   peer URL and the network.";
-        let remedies = on_each(cluster, |it| is_down(it) && !votes(it), &[Start, CheckAddresses]);
+                   peer URL, the network and its log. If it rejects the leader, replace the member.";
+        let remedies = on_each(
+            cluster,
+            |it| is_down(it) && !votes(it),
+            &[Start, CheckAddresses, AddAgain],
+        );
         check.advise(
             Warning,
             format!("No response from {down} (not voting)."),

@@ -162,6 +162,8 @@ fn defect(evidence: &Evidence, voter: &Member) -> Option<&'static str> {
         || report.apply_stalled_ms >= STUCK_MS;
     if is_damaged {
         Some("is damaged or under repair")
+    } else if vitals.is_some_and(|it| it.disputed == Some(true)) {
+        Some("has a disputed store, until `quorate scrub` confirms it")
     } else if is_behind {
         Some("has not caught up with the leader")
     } else if probe.is_some() && vitals.is_none() {

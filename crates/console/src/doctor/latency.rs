@@ -72,6 +72,8 @@ pub(super) fn network(cluster: &Cluster, check: &mut Check) {
         None => {
             let fix = if running.count() > 1 {
                 "Run the command again in a few seconds."
+            } else if cluster.has_quorum {
+                "Start the other members first."
             } else {
                 "Restore the quorum first."
             };

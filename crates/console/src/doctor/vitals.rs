@@ -29,6 +29,8 @@ pub(crate) struct Vitals {
     pub corrupt_block: Option<bool>,
     /// Whether a CORRUPT alarm has named the member, and no comparison has cleared it since.
     pub suspect: Option<bool>,
+    /// Whether its store has differed in a comparison. The alarm comes later.
+    pub disputed: Option<bool>,
     pub repairs: Option<MemberRepairs>,
     /// Whether the repair of its store, or its rejoin, waits for disk space.
     pub repair_needs_space: Option<bool>,
@@ -71,6 +73,7 @@ impl Question for VitalsQuestion {
             is_joining: handles.lifecycle() == Lifecycle::Joining,
             corrupt_block,
             suspect: suspect.ok(),
+            disputed: Some(handles.cluster.is_disputed(root)),
             repairs: Some(handles.cluster.repair_report(root)),
             repair_needs_space: Some(handles.cluster.repair_needs_space(root)),
             disk_full: Some(handles.is_disk_full()),

@@ -96,7 +96,7 @@ impl Cause {
             Cause::Superseded => vec![Rejoin, AddAgain, RecoverOffline],
             Cause::Removed | Cause::Denied(Denial::Limit) => vec![AddAgain],
             Cause::Suspended => vec![CheckVolumes, MoveAway],
-            Cause::WrongDirectory => vec![CheckVolumes, CheckSettings, MoveAway],
+            Cause::WrongDirectory => vec![CheckVolumes, CheckSettings, MoveAway, RestoreBackup],
             Cause::Outdated | Cause::Denied(Denial::Features) => vec![Upgrade],
             Cause::Unfinished => vec![MoveAway],
             Cause::Storage => vec![FreeSpace],
@@ -113,8 +113,16 @@ impl Cause {
                 survivor: Some((name, cluster)),
                 is_permanent,
             }) => {
-                let all = [Start, CheckVolumes, recover_from(name, cluster), RecoverOffline];
-                all[usize::from(*is_permanent)..].to_vec()
+                let temporary: &[Remedy] = if *is_permanent {
+                    &[]
+                } else {
+                    &[Start, CheckAddresses]
+                };
+                [
+                    temporary,
+                    &[CheckVolumes, recover_from(name, cluster), RecoverOffline],
+                ]
+                .concat()
             }
             Cause::Denied(Denial::NotMember) => vec![CheckAddresses, CheckSettings, AddAgain],
             Cause::Denied(Denial::Ambiguous | Denial::Certificate) => vec![CheckSettings],

@@ -20,6 +20,8 @@ pub enum Remedy {
     Upgrade,
     /// Delete the witness's record, which belongs to another cluster.
     DeleteWitnessRecord,
+    /// Remove the witness, and add one at another location.
+    MoveWitness,
     /// Let the member replace its ID and fetch the data from the others.
     Rejoin,
     /// Move the member's data directory away, keep it, and let the member rejoin.

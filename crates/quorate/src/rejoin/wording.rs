@@ -180,6 +180,9 @@ impl Wording {
             (AddAgain, Cause::Removed | Cause::Denied(Denial::NotMember)) => {
                 "If it should be a member, add it to the cluster".into()
             }
+            (AddAgain, Cause::Superseded) => format!(
+                "If the recovered cluster does not list it, add it there. Keep its data, and compare it with the cluster{compare}"
+            ),
             (AddAgain, Cause::Denied(Denial::Limit)) => "Repair it, then remove the member and add it again".into(),
             (AddAgain, _) => format!(
                 "To replace it by hand{replace}, remove the member from the cluster, and add it as a new member with a \
@@ -196,7 +199,7 @@ impl Wording {
                 }
             }
             (RecoverOffline, Cause::Contradicted | Cause::OtherHistory(_) | Cause::Superseded) => {
-                format!("To continue from this member's data instead, stop all members and recover the cluster from it{recover}")
+                format!("To continue from this member's data instead, stop all members and recover the cluster from it{recover}. That loses the writes which only the others have")
             }
             (RecoverOffline, Cause::Forked(_)) => format!(
                 "If that fails, stop all members and recover the cluster from the one whose writes you need{recover}. \
@@ -216,6 +219,7 @@ impl Wording {
                 "If no member has usable data, not even in its subdirectory `{}`, restore a backup or salvage what is intact{salvage}",
                 super::REPLACED
             ),
+            (RestoreBackup, Cause::WrongDirectory) => "If all members have lost their own directories, restore a backup".into(),
             (RestoreBackup, _) => format!("If no member has usable data, restore a backup or salvage what is intact{salvage}"),
             (other, _) => unreachable!("no cause has the remedy {other:?}"),
         }

@@ -29,6 +29,12 @@ impl Cluster {
     pub async fn is_suspect(&self, _root: &Root) -> Result<bool, Error> {
         Ok(self.repairs().is_suspect.load(Relaxed))
     }
+
+    /// Whether this member's store has differed in a comparison, and none has confirmed it since.
+    #[doc(hidden)]
+    pub fn is_disputed(&self, _root: &Root) -> bool {
+        self.node().watch_repair().borrow().history.is_disputed
+    }
 }
 
 /// Runs until it is dropped.
