@@ -22,7 +22,7 @@ pub enum Excuse {
     JoinedTwin,
     /// An operator has recovered the cluster on both sides of a partition.
     RivalRecoveries,
-    /// A half that ran on the witness was rolled back, with the only copy of its writes.
+    /// A half was rolled back, and nothing in its reach knows of the writes that it has lost.
     RolledBackHalf,
     /// A voter finds a fault of its disk only after `doctor` has counted it.
     LatentFault,

@@ -130,6 +130,19 @@ mod servers {
         );
     }
 
+    /// A lost successor has retired the record, all members refuse foreign directories, a waiting member gets another
+    /// directory, a repair's only source cannot catch up, and an address leads to a twin.
+    #[test]
+    fn pairs_that_once_had_no_remedy_with_a_witness() {
+        check_selected("witness", [239, 4883, 6623, 12173, 1657], &[Excuse::JoinedTwin]);
+    }
+
+    /// A takeover with a slow store needed one more read, and `doctor` counted a disputed store.
+    #[test]
+    fn pairs_that_once_refuted_doctor_with_a_witness() {
+        check_selected("witness", [10244, 6905], &[Excuse::NotYetCompared]);
+    }
+
     /// A voter with a twin's directory reaches the twin's peers, a learner's address leads to a twin, and so do those of a wiped voter
     /// and of a recovery's source.
     #[test]

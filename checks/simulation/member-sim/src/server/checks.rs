@@ -87,6 +87,19 @@ impl Cluster<'_> {
         Ok(())
     }
 
+    /// Excuses the missing writes that no member could have saved from a rollback, and returns the others.
+    fn unless_rolled_back(&self, missing: Markers) -> Markers {
+        self.note_leading_copy();
+        let excused = &missing & &self.ledger.rolled_back.borrow();
+        if !excused.is_empty() {
+            self.world.excuse(
+                Excuse::RolledBackHalf,
+                format!("it has forgotten the writes {excused:?}"),
+            );
+        }
+        &missing - &excused
+    }
+
     /// The checks that apply at any moment at which no fault is being injected.
     pub async fn check(&self) -> Result<(), String> {
         for machine in self.all_machines() {
@@ -154,7 +167,14 @@ impl Cluster<'_> {
                 let Some(rows) = self.ledger.read(&machine, Read::Linearizable).await else {
                     continue;
                 };
-                let missing = &earlier.1 - &numbers(&rows);
+                let missing = self.unless_rolled_back(&earlier.1 - &numbers(&rows));
+                if self.has_outlived_voters(&machine) {
+                    self.world.excuse(
+                        Excuse::UnrefusableClone,
+                        format!("{} serves beside a new cluster", machine.label),
+                    );
+                    continue;
+                }
                 if !missing.is_empty() {
                     let (label, seer) = (&machine.label, &earlier.0);
                     let what =
@@ -232,12 +252,19 @@ impl Cluster<'_> {
             let scrubbed = machine.call(Duration::from_secs(5), |replica| async move {
                 let root = replica.cluster().authorize_root(&Caller::default()).await.ok()?;
                 let number = replica.cluster().request_scrub(&root);
-                while replica.cluster().scrub_result(&root, number).is_none() {
-                    sleep(Duration::from_millis(50)).await;
+                loop {
+                    match replica.cluster().scrub_result(&root, number) {
+                        Some(result) => return result.ok(),
+                        None => sleep(Duration::from_millis(50)).await,
+                    }
                 }
-                Some(())
             });
-            scrubbed.await;
+            if let Some(Some(result)) = scrubbed.await
+                && result.damage.iter().any(|it| it.contains("the replaced store"))
+            {
+                let mut forgeries = self.ledger.forgeries.borrow_mut();
+                forgeries.contradicted_spares.insert(machine.label.clone());
+            }
         }
         self.compare().await;
     }
@@ -335,9 +362,13 @@ impl Cluster<'_> {
                 .await
                 .ok_or("a healthy member gives no report")?
                 .kept;
-            was_disputed |= kept
-                .iter()
-                .any(|it| it.path.contains(OUTVOTED) && !is_contradicted_spare(&it.path));
+            let has_kept_spare = ledger
+                .forgeries
+                .borrow()
+                .contradicted_spares
+                .contains(&machine.label);
+            let is_store = |path: &str| path.contains(&format!("store{OUTVOTED}"));
+            was_disputed |= kept.iter().filter(|it| is_store(&it.path)).count() > usize::from(has_kept_spare);
             let is_reported = |name: &str| kept.iter().any(|kept| kept.path.ends_with(name));
             let is_kept = |name: &str| {
                 name == REPLACED
@@ -348,7 +379,8 @@ impl Cluster<'_> {
                 continue;
             };
             present.extend(data.markers(&is_kept));
-            in_reported_spares.extend(data.markers(&|name| is_reported(name) && is_contradicted_spare(name)));
+            in_reported_spares
+                .extend(data.markers(&|name| has_kept_spare && is_reported(name) && is_store(name)));
             // By repair rule 13, only an undisputed store is kept without a report, in case its replacement is wrong.
             if !ledger.forgeries.borrow().differed.contains(&machine.label) {
                 let names = machine.volume.list(DATA);
@@ -376,8 +408,12 @@ impl Cluster<'_> {
         if !self.is_lossless.get() {
             return Ok(());
         }
-        let missing = &at_home - &served;
-        if is_healthy && !missing.is_empty() {
+        let missing = if is_healthy {
+            self.unless_rolled_back(&at_home - &served)
+        } else {
+            Markers::new()
+        };
+        if !missing.is_empty() {
             let is_reported = !was_disputed && missing.is_subset(&in_reported_spares);
             let outdated =
                 is_reported.then(|| format!("only outdated stores had {missing:?}, and they are reported"));
@@ -391,21 +427,25 @@ impl Cluster<'_> {
                 self.inconsistent(what, |fork| fork.explains_loss(&missing))?;
             }
         }
-        match search(&ledger.calls.borrow()) {
+        let mut calls = ledger.calls.borrow().clone();
+        if search(&calls) == Some(true) {
+            return Ok(());
+        }
+        calls.retain(|call| match &call.op {
+            Op::Write(value) | Op::Read(Some(value)) => {
+                marker::parse(value).is_none_or(|it| !self.unless_rolled_back([it].into()).is_empty())
+            }
+            _ => true,
+        });
+        match search(&calls) {
             Some(true) => Ok(()),
             Some(false) => self
                 .inconsistent("the calls on the register are not linearizable".into(), |fork| {
-                    fork.explains_calls(&ledger.calls.borrow())
+                    fork.explains_calls(&calls)
                 }),
             None => Err("the search for a linearization is exhausted".into()),
         }
     }
-}
-
-/// A scrub numbers the spare that it keeps by the time of day. Other kept stores are numbered from 1.
-fn is_contradicted_spare(path: &str) -> bool {
-    path.split_once(OUTVOTED)
-        .is_some_and(|(_, number)| number.len() > 9)
 }
 
 #[cfg(test)]

@@ -46,6 +46,8 @@ pub struct Ledger {
     pub acknowledged_at_home: RefCell<Markers>,
     /// The writes whose last copy a fault has destroyed.
     pub destroyed: RefCell<Markers>,
+    /// The writes that [`Excuse::RolledBackHalf`] covers, including those of the register.
+    pub rolled_back: RefCell<Markers>,
     /// The writes that a fault has replaced in some store.
     pub falsified: RefCell<Markers>,
     pub forgeries: RefCell<Forgeries>,
@@ -114,28 +116,48 @@ impl Ledger {
         let rows = fetch(machine, all_keys(), read).await?.into_iter();
         Some(rows.map(|row| (number_of(&row.key), row.value)).collect())
     }
+}
 
+impl Cluster<'_> {
     async fn use_register(&self, machine: &Machine<'_>, writes: bool) {
-        let (begin, key) = (u64::from(self.next()), Bytes::from(REGISTER));
-        let record = |op, end| self.calls.borrow_mut().push(Call { begin, end, op });
+        let (ledger, key) = (&self.ledger, Bytes::from(REGISTER));
+        let number = ledger.next();
+        let begin = number.into();
+        let record = |op, end| ledger.calls.borrow_mut().push(Call { begin, end, op });
         let range = RangeRequest {
             key: key.clone(),
             ..RangeRequest::default()
         };
         if writes {
-            let (value, at) = (Bytes::from(begin.to_string()), self.calls.borrow().len());
+            // Only with a witness can the fault of one disk destroy a value.
+            let value = if self.has_witness() {
+                marker::value(number)
+            } else {
+                number.to_string().into()
+            };
+            let at = ledger.calls.borrow().len();
             record(Op::Write(value.clone()), None);
             if send(machine, PutRequest { key, ..put(0, value) }).await.is_ok() {
-                self.calls.borrow_mut()[at].end = Some(self.next().into());
+                ledger.calls.borrow_mut()[at].end = Some(ledger.next().into());
+                self.note_if_rolled_back(number);
             }
         } else if let Some(rows) = fetch(machine, range, Read::Linearizable).await {
             let value = rows.into_iter().next().map(|row| row.value);
-            record(Op::Read(value), Some(self.next().into()));
+            record(Op::Read(value), Some(ledger.next().into()));
         }
     }
-}
 
-impl Cluster<'_> {
+    /// A running member writes to its former files until it notices a rollback.
+    fn note_if_rolled_back(&self, number: u32) {
+        let is_covered = |it: &Machine| it.replica().and_then(|it| it.node().witness()?.copies).is_some();
+        let mut voters = self.voters().iter();
+        if voters.any(|it| it.is_rolled_back.get() && it.has_just_lost_files() && is_covered(it))
+            && !self.markers().contains(&number)
+        {
+            self.ledger.rolled_back.borrow_mut().insert(number);
+        }
+    }
+
     /// Creates a key, and returns its number.
     pub async fn write(&self, machine: &Machine<'_>) -> Result<u32, String> {
         let ledger = &self.ledger;
@@ -151,6 +173,7 @@ impl Cluster<'_> {
             .acknowledged_at_home
             .borrow_mut()
             .extend((machine.site == HOME && !self.has_joined_twin(machine)).then_some(number));
+        self.note_if_rolled_back(number);
         // A member takes a moment to notice that its open files were deleted.
         let writes_to_deleted_files = self.members.iter().any(|member| member.has_just_lost_files());
         if writes_to_deleted_files && !self.markers().contains(&number) {
@@ -177,7 +200,7 @@ impl Cluster<'_> {
                 _ if machine.replica().is_none() => {}
                 // The route to the twin may open during the call.
                 _ if self.is_foreign(&machine) => {}
-                _ => self.ledger.use_register(&machine, kind == 2).await,
+                _ => self.use_register(&machine, kind == 2).await,
             }
         }
     }

@@ -20,7 +20,6 @@ use super::cluster::{AWAY, Cluster, HOME, Machines, machines};
 use super::machine::Machine;
 use super::serve::{DATA, Flags};
 use super::witness::lists;
-use crate::Excuse;
 use crate::world::{Access, Countdown, Tree, Volume};
 
 /// The value that a diverged store has in place of a marker.
@@ -32,6 +31,8 @@ pub struct Faults<'a, 'b> {
     cluster: &'b Cluster<'a>,
     /// A copy of each member's directory from before the faults.
     old_copies: Vec<Option<Tree>>,
+    /// The last entry of each.
+    old_ends: Vec<Option<LogId>>,
     /// The voters that have lost data.
     forgetful: RefCell<BTreeSet<String>>,
     /// The previous faults, and their targets.
@@ -50,6 +51,11 @@ impl<'a, 'b> Faults<'a, 'b> {
         Faults {
             cluster,
             old_copies,
+            old_ends: cluster
+                .members
+                .iter()
+                .map(|it| Some(it.replica()?.node().status().last_log))
+                .collect(),
             forgetful: RefCell::default(),
             earlier: RefCell::default(),
             crossings: RefCell::default(),
@@ -191,15 +197,6 @@ impl<'a, 'b> Faults<'a, 'b> {
             return Ok(());
         }
         let before = cluster.markers();
-        // No quorum waits for a learner, so its copy cannot keep the voters from going on.
-        let on_voters = || {
-            let voters = cluster
-                .voters()
-                .iter()
-                .filter(|_| fault == RolledBack && cluster.has_witness());
-            crate::marker::Markers::from_iter(voters.flat_map(|it| it.volume.markers()))
-        };
-        let on_voters_before = on_voters();
         for machine in targets {
             if let Err(error) = self.damage(fault, machine) {
                 self.missed(fault, machine, &error)?;
@@ -211,17 +208,8 @@ impl<'a, 'b> Faults<'a, 'b> {
             cluster.is_lossless.set(false);
         }
         let destroyed = &before - &cluster.markers();
-        let only_copies =
-            &(&destroyed | &(&on_voters_before - &on_voters())) & &cluster.ledger.acknowledged.borrow();
-        if fault == RolledBack
-            && cluster.has_witness()
-            && !only_copies.is_empty()
-            && cluster.is_lossless.replace(false)
-        {
-            world.excuse(
-                Excuse::RolledBackHalf,
-                format!("only {labels:?} had the writes {only_copies:?}"),
-            );
+        if fault == RolledBack && cluster.has_witness() {
+            cluster.ledger.rolled_back.borrow_mut().extend(&destroyed);
         }
         cluster.ledger.destroyed.borrow_mut().extend(destroyed);
         if fault != Down && !is_live {
@@ -277,7 +265,13 @@ impl<'a, 'b> Faults<'a, 'b> {
         match fault {
             Fault::Wiped => drop(machine.replace_data(None)),
             Fault::Unmounted => unmount(None),
-            Fault::RolledBack => drop(machine.replace_data(self.old_copies[self.number(machine)].clone())),
+            Fault::RolledBack => {
+                machine.replace_data(self.old_copies[self.number(machine)].clone());
+                machine.is_rolled_back.set(true);
+                machine
+                    .satisfies_witness
+                    .set(cluster.reported_commit() <= self.old_ends[self.number(machine)]);
+            }
             Fault::Foreign => {
                 let stranger = cluster.strangers.borrow()[self.number(machine)].clone();
                 stranger.kill();
@@ -343,19 +337,10 @@ impl<'a, 'b> Faults<'a, 'b> {
 
     /// Why no peer can tell a clone at this address from a restart of its original, if that is so.
     fn why_unrefusable(&self, original: &Machine<'a>, address: &str) -> Option<&'static str> {
-        let (cluster, network) = (self.cluster, &self.cluster.world.network);
         if self.is_only_voter(original) {
             return Some("is the only voter");
         }
-        let reaches_both = |peer: &Rc<Machine>| {
-            let is_cut = network.separates(&peer.address, address)
-                || network.separates(&peer.address, &original.address);
-            peer.label != original.label && peer.is_running() && !is_cut
-        };
-        let can_use_witness =
-            original.flags.borrow().witness.is_some() && self.number(original) < cluster.voters().len();
-        (can_use_witness && original.is_running() && !cluster.voters().iter().any(reaches_both))
-            .then_some("and its clone have no voter that reaches both")
+        self.cluster.why_both_may_lead(original, address)
     }
 
     fn start_clone(&self, original: &Machine<'a>) {

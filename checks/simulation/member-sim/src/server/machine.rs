@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::rejoin::Advice;
 use quorate_replica::Replica;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::serve::{DATA, Flags, Identity, Shared, serve};
 use crate::world::{Port, Process, Site, Tree, Volume, World, lock};
@@ -31,8 +31,16 @@ pub struct Machine<'a> {
     pub was_falsified: Cell<bool>,
     /// Its present directory is that of a member of the second cluster.
     pub is_foreign: Cell<bool>,
+    /// Its directory was taken away, and none was put in its place.
+    pub has_lost_directory: Cell<bool>,
+    /// Its present directory is an older copy.
+    pub is_rolled_back: Cell<bool>,
+    /// That copy has every entry that the witness knew of.
+    pub satisfies_witness: Cell<bool>,
     /// Its address leads to the second cluster.
     pub is_crossed: Cell<bool>,
+    /// When each of its processes has started.
+    pub starts: RefCell<Vec<Duration>>,
     current: RefCell<Option<Started>>,
     /// The ID under which its present directory must never start again, by repair rule 1.
     forbidden: Cell<Option<Identity>>,
@@ -44,6 +52,7 @@ struct Started {
     process: Arc<Process>,
     port: Arc<Port>,
     shared: Arc<Shared>,
+    at: Instant,
 }
 
 impl<'a> Machine<'a> {
@@ -59,7 +68,11 @@ impl<'a> Machine<'a> {
             is_falsified: Cell::default(),
             was_falsified: Cell::default(),
             is_foreign: Cell::default(),
+            has_lost_directory: Cell::default(),
+            is_rolled_back: Cell::default(),
+            satisfies_witness: Cell::default(),
             is_crossed: Cell::default(),
+            starts: RefCell::default(),
             current: RefCell::default(),
             forbidden: Cell::default(),
             replaced_at: Cell::default(),
@@ -73,6 +86,22 @@ impl<'a> Machine<'a> {
     /// The cluster of its running node.
     pub fn cluster(&self) -> Option<u64> {
         self.replica().map(|it| it.node().status().cluster)
+    }
+
+    /// The history ID of its running node.
+    pub fn history(&self) -> Option<u64> {
+        self.replica()?.node().repair_status().history.id
+    }
+
+    /// The time from the start of its process until its node ran.
+    pub fn startup(&self) -> Option<std::ops::Range<Instant>> {
+        let started = self.started()?;
+        Some(started.at..*started.shared.running_since.get()?)
+    }
+
+    /// Whether its present process has had a connection with that machine's address.
+    pub fn has_met(&self, other: &Machine<'_>) -> bool {
+        self.started().is_some_and(|it| it.port.has_met(&other.address))
     }
 
     pub fn name(&self) -> String {
@@ -106,6 +135,7 @@ impl<'a> Machine<'a> {
             process: process.clone(),
             port: port.clone(),
             shared: shared.clone(),
+            at: Instant::now(),
         };
         drop(started.process.run(async move {
             if let Err(exit) = serve(flags, port, &shared).await
@@ -115,6 +145,7 @@ impl<'a> Machine<'a> {
             }
             process.life.end();
         }));
+        self.starts.borrow_mut().push(self.world.journal.now());
         self.current.replace(Some(started));
     }
 
@@ -165,6 +196,10 @@ impl<'a> Machine<'a> {
         self.started().inspect(|started| started.port.isolate(true));
     }
 
+    pub fn is_isolated(&self) -> bool {
+        self.started().is_some_and(|it| it.port.is_silent())
+    }
+
     /// Breaks its connections.
     pub fn disconnect(&self) {
         self.started()
@@ -176,6 +211,8 @@ impl<'a> Machine<'a> {
         self.forbidden.set(None);
         self.is_falsified.set(false);
         self.is_foreign.set(false);
+        self.is_rolled_back.set(false);
+        self.has_lost_directory.set(data.is_none());
         self.replaced_at.set(self.world.journal.now());
         self.volume.replace(DATA, data)
     }

@@ -5,9 +5,10 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate::NodeId;
 use quorate::Remedy::{self, *};
 use quorate::recover::Recovery;
+use quorate::rejoin::Cause;
+use quorate::{NodeId, WitnessProblem};
 use quorate_kv::AlarmAction;
 use quorate_replica::{Caller, Lifecycle, Replica, recover};
 use tokio::time::sleep;
@@ -154,6 +155,17 @@ impl<'a> Cluster<'a> {
                 serves && (!is_serving(machine) || machine.cluster() != kept)
             }
             DeleteWitnessRecord => self.leader().is_some(),
+            // No recovered cluster has replaced this one.
+            MoveWitness => {
+                let mut clusters = self.members.iter().filter_map(|it| it.cluster());
+                let problem = machine.replica().and_then(|it| it.node().witness()?.problem);
+                // The store is sound. Only a deletion between two concurrent creations makes it look otherwise.
+                let is_explained = match problem {
+                    Some(WitnessProblem::NotAtomic(_)) => self.world.journal.mentions("record becomes None"),
+                    problem => problem == Some(WitnessProblem::Foreign),
+                };
+                is_explained && self.leader().is_some() && clusters.all(|it| Some(it) == machine.cluster())
+            }
             RecoverFrom { .. } => self.leader().is_none(),
             RecoverOffline => !self.voters().iter().any(|voter| is_serving(voter)),
             RestoreBackup => !self.members.iter().any(|machine| is_serving(machine)),
@@ -174,6 +186,19 @@ impl<'a> Cluster<'a> {
                 self.start(machines).await;
             }
             DeleteWitnessRecord => self.bucket().replace(None),
+            MoveWitness => {
+                let leader = self.leader().ok_or("there is no leader")?;
+                let location = format!("moved-{}", self.world.journal.now().as_secs());
+                let moved = leader.call(PATIENCE * 20, |replica| async move {
+                    let (cluster, caller) = (replica.cluster(), Caller::default());
+                    cluster.remove_witness(&caller).await?;
+                    cluster.add_witness(&caller, &location).await
+                });
+                moved
+                    .await
+                    .ok_or("no response")?
+                    .map_err(|error| error.to_string())?;
+            }
             CheckAddresses => {
                 let crossed = self.members.iter().filter(|it| it.is_crossed.get());
                 crossed.for_each(|machine| self.cross_routes(machine, false));
@@ -291,13 +316,21 @@ impl<'a> Cluster<'a> {
             .map_err(|error| error.to_string())
     }
 
-    /// Stops all members, and returns the one with the newest log among those that `quorate recover` accepts.
+    /// Stops all members, and returns the one with the newest log among those that `quorate recover` accepts. A member
+    /// that has refused another cluster's directory does not count.
     pub fn newest_intact(&self) -> Option<&Rc<Machine<'a>>> {
+        let is_refused = |it: &Machine| {
+            it.is_foreign.get() && it.advice().is_some_and(|it| it.cause == Cause::WrongDirectory)
+        };
         self.members.iter().for_each(|machine| machine.kill());
-        let intact = self.members.iter().filter_map(|machine| {
-            let (remains, _) = machine.offline(|| recover::verify(Path::new(DATA))).ok()?;
-            Some(((remains.last_log.term, remains.last_log.index), machine))
-        });
+        let intact = self
+            .members
+            .iter()
+            .filter(|it| !is_refused(it))
+            .filter_map(|machine| {
+                let (remains, _) = machine.offline(|| recover::verify(Path::new(DATA))).ok()?;
+                Some(((remains.last_log.term, remains.last_log.index), machine))
+            });
         intact.max_by_key(|(last, _)| *last).map(|(_, machine)| machine)
     }
 }

@@ -1,7 +1,7 @@
 //! A simulated server: a [`Replica`] without front ends, under the shipped supervisor.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use quorate::rejoin::{Advisor, Exit, Rejoin, Service};
 use quorate::{Config, Fatal, Handle, Joined, Member, NodeId, StartError, Transport};
@@ -9,6 +9,7 @@ use quorate_backup::member_policy;
 use quorate_base::Shrink;
 use quorate_replica::{KvMachine, MemoryLimit, Options, Replica, Running, ids, peer_url};
 use tokio::sync::Notify;
+use tokio::time::Instant;
 
 use crate::world::{Access, Bucket, lock};
 
@@ -67,6 +68,8 @@ pub struct Shared {
     pub started_as: Mutex<Vec<Identity>>,
     /// The identity whose data was rejected or lost while the node ran, and that other voters could replace.
     pub rejected_as: Mutex<Option<Identity>>,
+    /// When its node first ran.
+    pub running_since: OnceLock<Instant>,
     /// Requests a clean shutdown.
     pub stop: Notify,
 }
@@ -168,6 +171,7 @@ impl Service for Server<'_> {
             Replica::start(self.flags.config(joined, &self.transport), self.flags.options()).await?;
         let (node, _) = self.node.insert((replica.node().clone(), running));
         lock(&self.shared.started_as).push((node.status().cluster, replica.common().id()));
+        self.shared.running_since.get_or_init(Instant::now);
         quorate_env::spawn(super::doctor::answer_peers(replica.clone()));
         *lock(&self.shared.replica) = Some(replica);
         Ok(node.clone())

@@ -9,7 +9,8 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_node::witness::WITNESS_LEVEL;
+use quorate::LogId;
+use quorate_node::witness::{Stored, WITNESS_LEVEL};
 use quorate_replica::{ids, peer_url};
 use tokio::time::sleep;
 
@@ -67,6 +68,34 @@ impl<'a> Cluster<'a> {
             .journal
             .log("fault", &format!("partition: {addresses:?}"));
         self.world.network.partition(addresses);
+        // These are still starting.
+        let is_unknown = |it: &&Rc<Machine>| {
+            it.is_running()
+                && it.startup().is_none()
+                && !it.is_isolated()
+                && !self.voters().iter().any(|voter| it.has_met(voter))
+        };
+        for clone in self.clones.borrow().iter().filter(is_unknown) {
+            let original = self.members.iter().find(|it| it.name() == clone.name());
+            if let Some(why) = original.and_then(|it| self.why_both_may_lead(it, &clone.address)) {
+                self.ledger.begin_fork(format!("{} {why}", clone.name()));
+            }
+        }
+    }
+
+    /// Why a clone at this address can have a quorum while its original has one with the witness, or the reverse.
+    pub fn why_both_may_lead(&self, original: &Machine<'a>, address: &str) -> Option<&'static str> {
+        let network = &self.world.network;
+        let reaches_both = |peer: &Rc<Machine>| {
+            let is_cut = network.separates(&peer.address, address)
+                || network.separates(&peer.address, &original.address)
+                || peer.is_crossed.get()
+                || original.is_crossed.get();
+            peer.label != original.label && peer.is_running() && !is_cut
+        };
+        let can_use_witness = self.has_witness() && self.voters().iter().any(|it| it.label == original.label);
+        (can_use_witness && original.is_running() && !self.voters().iter().any(reaches_both))
+            .then_some("and its clone have no voter that reaches both")
     }
 
     /// Disturbs the store, the network, both or neither, for as long as it is polled.
@@ -117,6 +146,7 @@ impl<'a> Cluster<'a> {
         let mut registered = BTreeSet::new();
         loop {
             sleep(Duration::from_millis(100)).await;
+            self.note_leading_copy();
             for clone in self
                 .clones
                 .borrow()
@@ -131,6 +161,48 @@ impl<'a> Cluster<'a> {
                 }
             }
         }
+    }
+
+    /// The latest committed entry that the witness knows of.
+    pub fn reported_commit(&self) -> Option<LogId> {
+        let content = self.has_witness().then(|| self.bucket().content())??;
+        Stored::decode(&content)?.committed
+    }
+
+    /// Notes the writes that a rolled-back voter lacks, if it leads and only the other voter could have exposed it.
+    pub fn note_leading_copy(&self) {
+        let [first, second] = self.voters() else { return };
+        for (copy, other) in [(first, second), (second, first)] {
+            if copy.is_rolled_back.get()
+                && !copy.has_met(other)
+                && self.was_out_of_reach(copy, other)
+                && copy.replica().is_some_and(|it| it.node().status().is_leader())
+                && copy.satisfies_witness.take()
+            {
+                let lacking = &self.markers() - &copy.volume.markers();
+                self.ledger.rolled_back.borrow_mut().extend(lacking);
+            }
+        }
+    }
+
+    /// Whether a connection that was attempted in the last few seconds could fail.
+    fn was_out_of_reach(&self, from: &Machine<'a>, to: &Machine<'a>) -> bool {
+        let (world, recently) = (self.world, Duration::from_secs(5));
+        let mut moments = (0..50).map(|it| world.journal.now().saturating_sub(recently * it / 50));
+        to.replica().is_none()
+            || to.is_crossed.get()
+            || to.startup().is_none_or(|it| it.end.elapsed() < recently)
+            || moments.any(|at| world.network.separated_at(&from.address, &to.address, at))
+    }
+
+    /// Whether all voters have lost the directory that this clone has, and have bootstrapped another cluster.
+    pub fn has_outlived_voters(&self, clone: &Machine<'_>) -> bool {
+        let is_new = |it: &Rc<Machine>| it.has_lost_directory.get() && it.history() != clone.history();
+        self.has_witness()
+            && self.members.iter().all(|it| it.label != clone.label)
+            && self.voters().iter().all(is_new)
+            && clone.history().is_some()
+            && self.voters().iter().any(|it| it.history().is_some())
     }
 
     /// Whether a machine has data of the second cluster. An empty voter gets that without a fault, if its address

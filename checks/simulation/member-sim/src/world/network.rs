@@ -43,6 +43,8 @@ pub struct Network {
     cuts: Mutex<BTreeMap<Duration, Vec<[String; 2]>>>,
     /// The additional delay of the data for some addresses.
     latencies: Mutex<BTreeMap<String, Duration>>,
+    /// No process reaches its own address, as behind some NAT gateways.
+    pub lacks_hairpin: AtomicBool,
 }
 
 /// A process's [`Transport`].
@@ -54,6 +56,8 @@ pub struct Port {
     is_isolated: AtomicBool,
     /// The connections that it has made or accepted, each with the address of the other end.
     pipes: Mutex<Vec<(String, Weak<Mutex<Pipe>>)>>,
+    /// The addresses at its own site that it has ever had a connection with.
+    met: Mutex<BTreeSet<String>>,
     arrivals: mpsc::Sender<Accepted>,
     backlog: tokio::sync::Mutex<mpsc::Receiver<Accepted>>,
 }
@@ -101,6 +105,7 @@ impl Network {
             bridges: Mutex::default(),
             cuts: Mutex::default(),
             latencies: Mutex::default(),
+            lacks_hairpin: AtomicBool::default(),
         }
     }
 
@@ -114,6 +119,7 @@ impl Network {
             life,
             is_isolated: AtomicBool::new(false),
             pipes: Mutex::default(),
+            met: Mutex::default(),
             arrivals,
             backlog: backlog.into(),
         });
@@ -210,6 +216,7 @@ impl Port {
         incoming: &Arc<Mutex<Pipe>>,
         outgoing: &Arc<Mutex<Pipe>>,
     ) -> Box<dyn Stream> {
+        lock(&self.met).extend((other.site == self.site).then(|| other.address.clone()));
         lock(&self.pipes)
             .extend([incoming, outgoing].map(|pipe| (other.address.clone(), Arc::downgrade(pipe))));
         Box::new(Connection {
@@ -225,7 +232,11 @@ impl Port {
         })
     }
 
-    fn is_silent(&self) -> bool {
+    pub fn has_met(&self, address: &str) -> bool {
+        lock(&self.met).contains(address)
+    }
+
+    pub fn is_silent(&self) -> bool {
         self.is_isolated.load(Relaxed) || self.life.has_lost_power()
     }
 }
@@ -241,7 +252,9 @@ impl Transport for Port {
         Box::pin(async move {
             sleep(self.network.delay()).await;
             let target = self.network.find(self.site, address);
-            let is_cut = self.is_silent() || self.network.separates(&self.address, address);
+            let is_cut = self.is_silent()
+                || self.network.separates(&self.address, address)
+                || address == self.address && self.network.lacks_hairpin.load(Relaxed);
             if is_cut || target.as_ref().is_some_and(|target| target.is_silent()) {
                 sleep(DEAD_AFTER).await;
                 return Err(ErrorKind::TimedOut.into());

@@ -1,5 +1,7 @@
 //! Clones, older copies and twins beside a witness.
 
+use std::sync::atomic::Ordering::Relaxed;
+
 use super::*;
 use crate::Excuse;
 use crate::server::heal;
@@ -102,4 +104,70 @@ fn beside_the_voters_of_a_twin_only_an_exact_clone_serves() {
         assert_eq!(run.excuses.remove(&Excuse::JoinedTwin).is_none(), knows_address);
         run.expect_success(knows_address);
     }
+}
+
+#[test]
+fn a_wildcard_address_behind_nat_takes_over_but_its_clone_does_not() {
+    let run = World::run(1, async |world| {
+        // A wildcard would replace a loopback address.
+        let members = ["n1", "n2"].map(|name| (name.to_owned(), format!("{name}.invalid:2380")));
+        let flags = Flags {
+            voters: 2,
+            members: members.clone().into(),
+            witness: Some(Access(world.bucket())),
+            ..Flags::default()
+        };
+        let machines = members.map(|(name, _)| {
+            Rc::new(Machine::new(
+                world,
+                name.clone(),
+                HOME,
+                Flags {
+                    name,
+                    ..flags.clone()
+                },
+            ))
+        });
+        let cluster = &Cluster::new(world, machines.into());
+        cluster.bootstrap(&cluster.members).await?;
+        let [other, machine] = halves(cluster).map(|half| half[0].clone());
+        cluster.world.network.lacks_hairpin.store(true, Relaxed);
+        machine.stop().await;
+        let name = machine.name();
+        machine
+            .flags
+            .borrow_mut()
+            .members
+            .insert(name, "0.0.0.0:2380".into());
+        machine.start();
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        let clone = start_clone(cluster, &machine, false);
+        clone.isolate();
+        assert_serves_nothing(cluster, &[clone]).await;
+        other.kill();
+        outage(cluster, &machine).await;
+        cluster.check().await
+    });
+    run.expect_success("the script");
+}
+
+#[test]
+fn a_half_stops_when_it_meets_a_majority_that_a_clone_leads() {
+    let run = on_idle_cluster(4, async |cluster| {
+        let [leading, other] = halves(cluster);
+        cluster.partition(&leading);
+        outage(cluster, &leading[0]).await;
+        let clone = start_clone(cluster, &leading[1], true);
+        outage(cluster, &other[0]).await;
+        outage(cluster, &leading[0]).await;
+        assert!(clone.replica().unwrap().node().status().is_leader());
+        cluster.partition(&[]);
+        sleep(SETTLING / 2).await;
+        assert_serves_nothing(cluster, &leading).await;
+        outage(cluster, &other[0]).await;
+        // The clone has looked like a move.
+        cluster.is_lossless.set(false);
+        Ok(())
+    });
+    run.expect_success("the script");
 }

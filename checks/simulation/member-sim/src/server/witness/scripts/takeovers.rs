@@ -109,6 +109,7 @@ fn either_half_serves_after_a_clean_shutdown_without_writes() {
                 machine.stop().await;
                 sleep(ELECTION).await;
             }
+            assert!(halves[0].len() > 1 || !cluster.world.journal.mentions("lost contact with a majority"));
             cluster.start(&halves[returns]).await;
             outage(cluster, &halves[returns][0]).await;
             Ok(())
