@@ -83,6 +83,8 @@ pub struct Supervisor {
     /// [`Action::Verify`] is possible, and has not been carried out.
     pub can_verify: bool,
     has_read_log: bool,
+    /// See [`Supervisor::defers_to_rival`].
+    deferrals: Option<u32>,
 }
 
 impl Supervisor {
@@ -203,6 +205,7 @@ impl Supervisor {
             return Action::Refuse(Cause::Superseded);
         }
         match self.applicant.next_step(replies) {
+            Step::Start if self.defers_to_rival(replies) => Action::Wait(Cause::AwaitsSource),
             Step::Start => self.start(&related),
             // The data may be at a member that is not an initial one.
             Step::Bootstrap | Step::Wait(Obstacle::Unconfirmed(_)) if self.request.is_some() => {
@@ -215,6 +218,25 @@ impl Supervisor {
             Step::Wait(_) if self.meets_successor(replies) => Action::Retire,
             Step::Wait(obstacle) => self.blocked(obstacle, replies),
         }
+    }
+
+    /// Whether to wait for the named source, which is about to start with another recovery of the same cluster. Whichever
+    /// starts second joins the first, but two that both run are strangers. They may name each other, so the wait is
+    /// limited to a number of surveys, which differs between them.
+    fn defers_to_rival(&mut self, replies: &[Reply]) -> bool {
+        let own = &self.applicant;
+        if let Some(request) = self.request.as_ref().filter(|it| it.cluster != own.cluster)
+            && let Some(rival) = waiting(replies).find(|it| it.name == request.source)
+            && ![own.cluster, request.cluster].contains(&rival.cluster)
+            && (own.data, rival.data) == (Data::Intact, Data::Intact)
+            && self.is_automatic()
+        {
+            self.deferrals
+                .get_or_insert(if own.cluster < rival.cluster { 4 } else { 12 });
+        }
+        let left = self.deferrals;
+        self.deferrals = left.map(|it| it.saturating_sub(1));
+        left > Some(0)
     }
 
     fn meets_successor(&self, replies: &[Reply]) -> bool {

@@ -221,3 +221,16 @@ fn a_member_that_waits_for_its_successor_gives_up_the_former_cluster() {
     successor.config.removed.insert(successor_mark(CLUSTER, None));
     assert_eq!(action(&successor), Action::Retire);
 }
+
+#[test]
+fn two_recovered_members_that_name_each_other_start_one_after_the_other() {
+    let recovered = |n| changed(with_data(n, Data::Intact), |it| it.cluster += n);
+    let waits = |own, other: Applicant| {
+        let mut supervisor = supervisor(recovered(own), Some(&other.name));
+        let replies = [Reply::Waiting(other)];
+        let actions = std::iter::repeat_with(|| supervisor.decide(&replies)).take(100);
+        actions.take_while(|it| matches!(it, Action::Wait(_))).count()
+    };
+    assert_eq!([waits(1, recovered(2)), waits(2, recovered(1))], [4, 12]);
+    assert_eq!(waits(1, with_data(2, Data::Intact)), 0);
+}

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::rejoin::Advice;
 use quorate_replica::Replica;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use super::serve::{DATA, Flags, Identity, Shared, serve};
 use crate::world::{Port, Process, Site, Tree, Volume, World, lock};
@@ -39,8 +39,6 @@ pub struct Machine<'a> {
     pub satisfies_witness: Cell<bool>,
     /// Its address leads to the second cluster.
     pub is_crossed: Cell<bool>,
-    /// When each of its processes has started.
-    pub starts: RefCell<Vec<Duration>>,
     current: RefCell<Option<Started>>,
     /// The ID under which its present directory must never start again, by repair rule 1.
     forbidden: Cell<Option<Identity>>,
@@ -52,7 +50,6 @@ struct Started {
     process: Arc<Process>,
     port: Arc<Port>,
     shared: Arc<Shared>,
-    at: Instant,
 }
 
 impl<'a> Machine<'a> {
@@ -72,7 +69,6 @@ impl<'a> Machine<'a> {
             is_rolled_back: Cell::default(),
             satisfies_witness: Cell::default(),
             is_crossed: Cell::default(),
-            starts: RefCell::default(),
             current: RefCell::default(),
             forbidden: Cell::default(),
             replaced_at: Cell::default(),
@@ -93,10 +89,9 @@ impl<'a> Machine<'a> {
         self.replica()?.node().repair_status().history.id
     }
 
-    /// The time from the start of its process until its node ran.
-    pub fn startup(&self) -> Option<std::ops::Range<Instant>> {
-        let started = self.started()?;
-        Some(started.at..*started.shared.running_since.get()?)
+    /// The time since the node of its last process first ran.
+    pub fn uptime(&self) -> Option<Duration> {
+        Some(self.started()?.shared.running_since.get()?.elapsed())
     }
 
     /// Whether its present process has had a connection with that machine's address.
@@ -135,7 +130,6 @@ impl<'a> Machine<'a> {
             process: process.clone(),
             port: port.clone(),
             shared: shared.clone(),
-            at: Instant::now(),
         };
         drop(started.process.run(async move {
             if let Err(exit) = serve(flags, port, &shared).await
@@ -145,7 +139,6 @@ impl<'a> Machine<'a> {
             }
             process.life.end();
         }));
-        self.starts.borrow_mut().push(self.world.journal.now());
         self.current.replace(Some(started));
     }
 

@@ -38,24 +38,11 @@ impl Cluster<'_> {
             let are_rivals = first.cluster == second.cluster
                 && clusters[0] != clusters[1]
                 && !clusters.contains(&first.cluster)
-                && are_theirs;
-            let first_startup = |it: &Machine| {
-                it.startup()
-                    .filter(|_| it.starts.borrow().iter().rev().nth(1) <= Some(&at))
-            };
-            let overlap = first_startup(one)
-                .zip(first_startup(other))
-                .is_some_and(|(a, b)| a.start < b.end && b.start < a.end);
-            let why = if self.world.network.separated_at(&one.address, &other.address, at) {
-                "were separated at"
-            } else {
-                overlap.then_some("started at the same time after")?
-            };
+                && are_theirs
+                && self.world.network.separated_at(&one.address, &other.address, at);
+            let (one, other) = (&one.label, &other.label);
             are_rivals.then(|| {
-                format!(
-                    "{} and {} {why} the second recovery, at {at:.3?}",
-                    one.label, other.label
-                )
+                format!("a partition separated {one} and {other} at the second recovery, at {at:.3?}")
             })
         })
     }

@@ -71,7 +71,7 @@ impl<'a> Cluster<'a> {
         // These are still starting.
         let is_unknown = |it: &&Rc<Machine>| {
             it.is_running()
-                && it.startup().is_none()
+                && it.uptime().is_none()
                 && !it.is_isolated()
                 && !self.voters().iter().any(|voter| it.has_met(voter))
         };
@@ -191,7 +191,7 @@ impl<'a> Cluster<'a> {
         let mut moments = (0..50).map(|it| world.journal.now().saturating_sub(recently * it / 50));
         to.replica().is_none()
             || to.is_crossed.get()
-            || to.startup().is_none_or(|it| it.end.elapsed() < recently)
+            || to.uptime().is_none_or(|it| it < recently)
             || moments.any(|at| world.network.separated_at(&from.address, &to.address, at))
     }
 
