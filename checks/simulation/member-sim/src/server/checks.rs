@@ -379,8 +379,9 @@ impl Cluster<'_> {
                 continue;
             };
             present.extend(data.markers(&is_kept));
-            in_reported_spares
-                .extend(data.markers(&|name| has_kept_spare && is_reported(name) && is_store(name)));
+            in_reported_spares.extend(data.markers(&|name| {
+                has_kept_spare && is_reported(name) && is_store(name) && self.was_behind_log(&machine, name)
+            }));
             // By repair rule 13, only an undisputed store is kept without a report, in case its replacement is wrong.
             if !ledger.forgeries.borrow().differed.contains(&machine.label) {
                 let names = machine.volume.list(DATA);

@@ -2,17 +2,19 @@
 //! the disks have recorded, and not the members' own accounts of where their stores come from.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::files;
+use quorate::{DirDisk, StateMachine, files};
+use quorate_kv::{Kv, Options};
 use quorate_node::history::HISTORY_LEVEL;
 
 use super::cluster::Cluster;
 use super::machine::Machine;
-use super::serve::DATA;
+use super::serve::{DATA, SHORT_LOG};
 use crate::Excuse;
 use crate::marker::Markers;
-use crate::world::{Erased, Volume};
+use crate::world::{Erased, Tree, Volume};
 
 /// A fault has written a wrong value into a store.
 struct Forgery {
@@ -153,6 +155,26 @@ impl Cluster<'_> {
         self.ledger.forgeries.borrow().silent_vote.clone()
     }
 
+    /// Whether this kept store was further behind the snapshot that replaced it than the leader's log reached.
+    pub fn was_behind_log(&self, machine: &Machine<'_>, file: &str) -> bool {
+        let flags = machine.flags.borrow().clone();
+        let scratch = Machine::new(self.world, "checker".into(), machine.site, flags.clone());
+        let store = machine.volume.copy(format!("{DATA}/{file}"));
+        scratch.replace_data(store.map(|it| Tree::Dir([("store".into(), it)].into())));
+        let applied = scratch.offline(|| {
+            Kv::open(Arc::new(DirDisk::open(DATA)?), Options::default()).map(|it| it.applied().index.0)
+        });
+        let snapshots = self
+            .world
+            .journal
+            .after(&machine.label, "restoring a snapshot upto=");
+        let mut ends = snapshots
+            .iter()
+            .filter_map(|it| it.split_once('@')?.0.parse::<u64>().ok());
+        flags.has_short_log
+            && applied.is_ok_and(|applied| ends.find(|end| *end > applied) > Some(applied + SHORT_LOG))
+    }
+
     /// A fault has damaged this store.
     pub fn note_damaged_store(&self, machine: &Machine<'_>) {
         let Some(data) = machine.volume.copy(DATA).filter(|_| !machine.is_falsified.get()) else {
@@ -169,7 +191,7 @@ impl Cluster<'_> {
 
 #[cfg(test)]
 mod tests {
-    use quorate::{DirDisk, Disk};
+    use quorate::Disk;
 
     use super::super::cluster::{HOME, VOTERS, machines};
     use super::super::serve::Flags;

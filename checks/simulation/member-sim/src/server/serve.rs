@@ -16,6 +16,9 @@ use crate::world::{Access, Bucket, lock};
 /// The data directory on every machine.
 pub const DATA: &str = "/data";
 
+/// The applied entries that a short log keeps.
+pub const SHORT_LOG: u64 = 4;
+
 /// The IDs of a cluster and of its member.
 pub type Identity = (u64, NodeId);
 
@@ -101,7 +104,7 @@ impl Flags {
         let mut options = Options::default();
         options.memory_limit = Some(MemoryLimit::MIN);
         options.shrink = self.shrink;
-        options.log_retention = self.has_short_log.then_some((4, 1 << 10));
+        options.log_retention = self.has_short_log.then_some((SHORT_LOG, 1 << 10));
         if let Some(access) = &self.witness {
             options.witness_store = Some(Arc::new(access.clone()));
             options.initial_witness = Some(Bucket::RECORD.into());

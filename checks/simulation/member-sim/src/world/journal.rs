@@ -52,6 +52,16 @@ impl Journal {
         lock(&self.lines).iter().any(|line| line.contains(words))
     }
 
+    /// What follows these words in the lines of this source.
+    pub fn after(&self, source: &str, words: &str) -> Vec<String> {
+        let lines = lock(&self.lines);
+        let own = lines
+            .iter()
+            .filter(|line| line.split_whitespace().nth(1) == Some(source));
+        own.filter_map(|line| Some(line.split_once(words)?.1.to_owned()))
+            .collect()
+    }
+
     pub(super) fn take(&self) -> (u64, Vec<String>) {
         (*lock(&self.hash), std::mem::take(&mut lock(&self.lines)))
     }
