@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use quorate::{WitnessError, WitnessProblem, WitnessStatus};
 use quorate_kv::PutRequest;
-use quorate_node::witness::Stored;
+use quorate_node::witness::{Stored, WITNESS_LEVEL};
 use quorate_replica::Caller;
 use tokio::time::{Instant, sleep};
 
@@ -374,9 +374,21 @@ fn an_outdated_half_refuses_to_serve_and_names_the_other() {
 
 #[test]
 fn a_survivor_that_was_restored_from_an_older_copy_refuses_to_serve() {
-    // A follower takes over in a new term, and a leader in the term of the copy.
-    for survivor in [1, 0] {
-        on_cluster(0, 2, async |cluster| {
+    // A follower takes over in a new term, and a leader in the term of the copy. Before finalization, only the cover
+    // exposes the copy.
+    for (survivor, features) in [
+        (1, WITNESS_LEVEL),
+        (0, WITNESS_LEVEL),
+        (1, CURRENT_LEVEL),
+        (0, CURRENT_LEVEL),
+    ] {
+        let flags = Flags {
+            voters: 2,
+            auto_rejoin: true,
+            features,
+            ..Flags::default()
+        };
+        with_flags(0, flags, async |cluster| {
             let halves = halves(cluster);
             let (half, lost) = (&halves[survivor], &halves[1 - survivor][0]);
             let machine = &half[0];
