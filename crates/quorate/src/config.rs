@@ -48,7 +48,8 @@ pub struct Config {
     pub election: Duration,
     /// The longest command in bytes.
     pub max_proposal: usize,
-    /// The time limit of a proposal, a read, a membership change or an [`ask`](crate::Handle::ask).
+    /// The time limit of a proposal, a read, a membership change or an [`ask`](crate::Handle::ask). A host of many
+    /// groups that has just started may first hold a request for half as long.
     pub timeout: Duration,
     /// This member's priority as a leader. If the voters have different priorities, leadership moves to one
     /// with the highest priority that has caught up. Priorities do not affect votes, so the others elect a

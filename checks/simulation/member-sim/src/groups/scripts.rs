@@ -144,7 +144,7 @@ fn a_failed_operation_needs_a_fault_that_explains_it() {
 }
 
 #[test]
-fn a_read_that_a_starting_host_has_held_times_out_as_early_as_a_later_one() {
+fn a_request_that_a_starting_host_has_held_gets_its_whole_timeout() {
     let run = World::run(0, async |world| {
         let fleet = Fleet::new(world);
         create_group(&fleet, 3).await;
@@ -162,11 +162,20 @@ fn a_read_that_a_starting_host_has_held_times_out_as_early_as_a_later_one() {
             read.await.unwrap().unwrap_err();
             began.elapsed()
         };
-        let (held, later) = (read().await, read().await);
-        assert!(
-            held.abs_diff(later) < Duration::from_millis(200),
-            "{held:?} and {later:?}"
-        );
+        let write = async {
+            let began = Instant::now();
+            let write = host.call(SETTLING, async |groups| {
+                groups.get(AIMED).unwrap().propose(Vec::new()).await
+            });
+            write.await.unwrap().unwrap_err();
+            began.elapsed()
+        };
+        let (held, later) = (tokio::join!(read(), write), read().await);
+        // The host finds after one election timeout that the catalog is down.
+        for held in <[Duration; 2]>::from(held) {
+            let error = held.abs_diff(later + Duration::from_secs(1));
+            assert!(error < Duration::from_millis(200), "{held:?} and {later:?}");
+        }
         Ok(())
     });
     run.expect_success(0);

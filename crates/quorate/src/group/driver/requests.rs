@@ -1,6 +1,8 @@
 //! The requests of handles. The driver refuses them at once, or passes them to the node with a deadline. The
 //! answers go through `replies`.
 
+use std::time::Duration;
+
 use quorate_base::StateMachine;
 use quorate_node::event::{Event, Nanos};
 use quorate_raft::Change;
@@ -11,14 +13,14 @@ use crate::error::{ChangeError, ChangeRefusal, ProposeError, Reason};
 use crate::group::events::TransferReason;
 use crate::group::inbox::{ChangeReply, ReadFn, Request};
 
-/// The requests to one of many groups that wait until its host admits it, each with its deadline.
-pub(super) struct HeldRequests<S: StateMachine>(pub(super) Vec<(Nanos, Request<S>)>);
+/// The requests to one of many groups that wait until its host admits it. Their time limit begins only then.
+pub(super) struct HeldRequests<S: StateMachine>(pub(super) Vec<Request<S>>);
 
 impl<S: StateMachine> Drop for HeldRequests<S> {
     fn drop(&mut self) {
         self.0
             .drain(..)
-            .for_each(|(_, request)| request.refuse(Reason::Stopped));
+            .for_each(|request| request.refuse(Reason::Stopped));
     }
 }
 
@@ -26,11 +28,15 @@ impl<S: StateMachine> Driver<S> {
     /// Steps all requests. Returns the local reads, which do not need the node.
     pub(super) fn take_requests(&mut self, now: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
         if !self.held.0.is_empty() && !self.must_hold() {
-            for (deadline, request) in std::mem::take(&mut self.held.0) {
-                self.step_requests(now, deadline, vec![request]);
+            let mut held = std::mem::take(&mut self.held.0);
+            for request in &mut held {
+                if let Request::Propose { arrived, .. } = request {
+                    *arrived = self.began + Duration::from_nanos(now);
+                }
             }
+            self.step_requests(now, held);
         }
-        self.step_requests(now, now.saturating_add(self.timeout), requests)
+        self.step_requests(now, requests)
     }
 
     fn is_superseded(&self) -> bool {
@@ -43,14 +49,14 @@ impl<S: StateMachine> Driver<S> {
         self.attachment.seat().is_some_and(|seat| !seat.is_admitted) && !self.is_superseded()
     }
 
-    fn step_requests(&mut self, now: Nanos, deadline: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
-        let ahead = self.unapplied();
+    fn step_requests(&mut self, now: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
+        let (deadline, ahead) = (now.saturating_add(self.timeout), self.unapplied());
         let (mut reads, mut confirmations, mut local) = (Vec::new(), Vec::new(), Vec::new());
         let (is_superseded, must_wait) = (self.is_superseded(), self.must_hold());
         for request in requests {
             match request {
                 Request::Propose { .. } | Request::Read(_) | Request::Confirm(..) if must_wait => {
-                    self.held.0.push((deadline, request))
+                    self.held.0.push(request)
                 }
                 Request::Propose { .. } | Request::Read(_) | Request::Confirm(..) if is_superseded => {
                     request.refuse(Reason::Stopped)
