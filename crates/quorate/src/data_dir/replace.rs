@@ -82,8 +82,8 @@ struct Own {
     is_contradicted: AtomicBool,
     /// The machine has looked for [`CHECKPOINT`], so it saves its state there.
     uses_checkpoint: AtomicBool,
-    /// The flush before this replacement wrote the checkpoint. Held while that is deleted.
-    has_flushed: Mutex<bool>,
+    /// There was no checkpoint before this replacement, and the new one is not in place yet. Held during a deletion.
+    is_expendable: Mutex<bool>,
     host: Arc<Host>,
 }
 
@@ -131,7 +131,7 @@ impl StateDisk {
             outgoing: Mutex::default(),
             is_contradicted: AtomicBool::default(),
             uses_checkpoint: AtomicBool::default(),
-            has_flushed: Mutex::default(),
+            is_expendable: Mutex::default(),
             host,
         });
         StateDisk { disk, own }
@@ -189,7 +189,7 @@ impl StateDisk {
         } else {
             STATES.iter().any(|names| has(&files, names.current))
         };
-        *lock(&self.own.has_flushed) = false;
+        *lock(&self.own.is_expendable) = !has(&files, CHECKPOINT);
         // A disputed state may have no file yet.
         if self.keeps(disposal) || becomes_spare {
             flush(machine)?;
@@ -354,9 +354,9 @@ impl StateDisk {
     /// After a crash, the snapshot is still staged.
     #[cold]
     fn remove_outgoing(&self) -> io::Result<bool> {
-        let has_flushed = lock(&self.own.has_flushed);
+        let is_expendable = lock(&self.own.is_expendable);
         let is_undisputed = matches!(*self.outgoing(), Some(Outgoing::State(it)) if !self.keeps(it));
-        Ok(*has_flushed && is_undisputed && self.remove_spare(CHECKPOINT)?)
+        Ok(*is_expendable && is_undisputed && self.remove_spare(CHECKPOINT)?)
     }
 
     /// Deletes the undisputed spares of all groups. Returns how many have given way so far.

@@ -26,8 +26,8 @@ impl Disk for StateDisk {
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let outgoing = *self.outgoing();
-        if to == CHECKPOINT {
-            *lock(&self.own.has_flushed) = outgoing.is_none();
+        if to == CHECKPOINT && outgoing.is_some() {
+            *lock(&self.own.is_expendable) = false;
         }
         match STATES.iter().find(|names| names.current == to).zip(outgoing) {
             Some((names, outgoing)) => self.swap(from, names, outgoing),

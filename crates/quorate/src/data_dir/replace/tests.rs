@@ -385,10 +385,13 @@ fn the_spare_of_a_replica_gives_way_unless_its_own_dispute_is_noted_or_recorded(
 }
 
 #[test]
-fn the_flushed_state_of_a_replica_gives_way_to_its_restore_unless_it_is_disputed() {
-    for (disposal, kib, is_restored, copies) in
-        [(Spare, 160, true, 1), (Spare, 96, true, 0), (Keep, 96, false, 1)]
-    {
+fn only_the_first_and_undisputed_checkpoint_of_a_replica_gives_way_to_its_restore() {
+    for (disposal, had_file, kib, is_restored, copies) in [
+        (Spare, false, 160, true, 1),
+        (Spare, false, 96, true, 0),
+        (Spare, true, 96, false, 1),
+        (Keep, false, 96, false, 1),
+    ] {
         let medium = MemDisk::default();
         medium.set_capacity(Some(kib << 10));
         let host = StateDisk::new(medium.shared());
@@ -400,7 +403,11 @@ fn the_flushed_state_of_a_replica_gives_way_to_its_restore_unless_it_is_disputed
             machine,
         };
         let [old, new] = ["a", "b"].map(|text| text.repeat(64 << 10));
-        member.machine.apply(LogId::new(1, 1), &old.clone().into());
+        member.machine.apply(LogId::new(1, 1), &"first".into());
+        if had_file {
+            super::flush(&mut member.machine).unwrap();
+        }
+        member.machine.apply(LogId::new(1, 2), &old.clone().into());
         assert_eq!(member.restore(&new, disposal).is_ok(), is_restored);
         assert_eq!(member.files_with(&old).len(), copies);
     }
