@@ -50,7 +50,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-fn witness_step(location: &str) -> String {
+pub fn witness_step(location: &str) -> String {
     format!(
         "Add the witness again with `quorate witness add`, unless --initial-witness is set. When this member runs at \
          its usual peer URL, it retires the record at {}, so that the former members cannot serve with it. At another \

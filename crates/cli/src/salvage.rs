@@ -11,13 +11,16 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate::files::STORE_FILES;
+use quorate::recover::witness_to_retire;
 use quorate::salvage::{self, Report, SET_ASIDE, SalvageError, Salvaged};
 use quorate_kv::StoreLoss;
 
+use crate::admin::doctor;
 use crate::args::cluster_id;
 use crate::client::Failure;
 use crate::data_dir::{DataDirError, Layout};
 use crate::flags::Program;
+use crate::recover::witness_step;
 use crate::{debug_log, output};
 use store::IntactPart;
 
@@ -77,6 +80,9 @@ pub fn run(args: &SalvageArgs) -> Result<(), Failure> {
         output::print(shown(&kept, &part.loss(&kept)).as_bytes());
     }
     output::print(done(&args.data_dir, cluster, &kept, &part.loss(&kept)).as_bytes());
+    if let Some(location) = witness_to_retire(dir) {
+        output::print(format!("\n{}", doctor::paragraph("", &witness_step(&location))).as_bytes());
+    }
     Ok(())
 }
 

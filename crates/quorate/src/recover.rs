@@ -60,7 +60,6 @@ pub(crate) use amend::check_finished;
 pub use amend::is_interrupted;
 pub use catalog::{CatalogRecoveryError, RecoveredCatalog, recover_catalog, recover_catalog_on};
 use former_log::{Empty, Replayable};
-use former_witness::FormerWitness;
 pub use former_witness::witness_to_retire;
 
 /// The data that one member still has.
@@ -464,25 +463,6 @@ impl<S: StateMachine> Examined<S> {
         Ok(())
     }
 
-    /// See [`former_witness`].
-    fn note_witness(&self, disk: &dyn Disk, dir: &Path, successor: u64) -> io::Result<()> {
-        let Some(witness) = self.survey.config.witness() else {
-            return Ok(());
-        };
-        let own = self.remains.membership.members.get(&self.remains.id);
-        let mut pending = former_witness::pending(disk, &self.survey.config);
-        pending.push(FormerWitness {
-            cluster: self.remains.cluster,
-            successor,
-            location: witness.location.to_owned(),
-            history: history::load(disk, dir, &self.identity).history.id(),
-            id: witness.id,
-            addresses: own.map(|it| it.addresses.clone()).unwrap_or_default(),
-            is_requested: false,
-        });
-        former_witness::save(disk, &pending)
-    }
-
     /// From this write on, the directory belongs to the new cluster. The records of peers name the old one, so
     /// the next start ignores them.
     fn replace_cluster(
@@ -494,7 +474,8 @@ impl<S: StateMachine> Examined<S> {
         let id = self.remains.id;
         let (first, _) = self.survey.begin_alone(id);
         let cluster = random().map_err(StartError::io("generate a random number"))?;
-        self.note_witness(disk, dir, cluster).map_err(cannot_write(dir))?;
+        former_witness::note(disk, dir, &self.identity, &self.survey.config, cluster)
+            .map_err(cannot_write(dir))?;
         if how.keeps_members {
             places::write(disk, cluster, how.cluster).map_err(cannot_write(dir))?;
         }

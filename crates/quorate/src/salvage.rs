@@ -49,6 +49,7 @@ use crate::group::log_scrub::LogDamage;
 use crate::group::membership::Membership;
 use crate::host::work::catch_panic;
 use crate::opened::{random, unusable};
+use crate::recover::former_witness;
 use crate::start::open_directory;
 pub(crate) use files::check_finished;
 use files::{Marker, SetAside};
@@ -235,7 +236,7 @@ pub fn salvage_on<S: StateMachine>(
         mut identity,
         marker,
         records,
-        survey,
+        mut survey,
         report,
     } = examine(&disk, dir, open, partial.as_deref_mut())?;
     if cluster != report.cluster {
@@ -259,6 +260,11 @@ pub fn salvage_on<S: StateMachine>(
         partial.write(damaged, &*disk).map_err(cannot_write())?;
     }
 
+    let cluster = random().map_err(StartError::io("generate a random number"))?;
+    former_witness::note(&*disk, dir, &identity, &survey.config, cluster).map_err(cannot_write())?;
+    if survey.config.witness().is_some() {
+        survey.config.removed.insert(NodeId(cluster));
+    }
     let (first, alone) = survey.begin_alone(report.id);
     let batches: Vec<Vec<Record>> = records
         .into_iter()
@@ -275,15 +281,14 @@ pub fn salvage_on<S: StateMachine>(
         .map_err(io::Error::other)
         .map_err(cannot_write())?;
     let mut finish = || {
-        let cluster = random()?;
         damaged_records(&*disk, dir)
             .into_iter()
             .try_for_each(|name| disk.remove(name))?;
         Boots::make(&*disk, identity.incarnation())?;
         identity.replace_cluster(&*disk, cluster, first, &mut random)?;
-        Marker::finish(&*disk).map(|()| cluster)
+        Marker::finish(&*disk)
     };
-    let cluster = finish().map_err(cannot_write())?;
+    finish().map_err(cannot_write())?;
     Ok(Salvaged { cluster, report })
 }
 

@@ -12,6 +12,8 @@ use quorate_base::{Disk, NodeId};
 use quorate_raft::Membership;
 use serde::{Deserialize, Serialize};
 
+use crate::data_dir::history;
+use crate::data_dir::identity::Identity;
 use crate::host::disk::DirDisk;
 
 pub(super) const NAME: &str = "recovered-witness";
@@ -63,6 +65,31 @@ pub(crate) fn pending(disk: &dyn Disk, config: &Membership) -> Vec<FormerWitness
     let mut all = load(disk);
     all.retain(|it| config.removed.contains(&NodeId(it.successor)));
     all
+}
+
+/// Adds the witness of `config`, if it has one. `identity` is still that of the former cluster.
+pub(crate) fn note(
+    disk: &dyn Disk,
+    dir: &Path,
+    identity: &Identity,
+    config: &Membership,
+    successor: u64,
+) -> io::Result<()> {
+    let Some(witness) = config.witness() else {
+        return Ok(());
+    };
+    let own = crate::Membership::of(config).members.remove(&identity.member());
+    let mut all = pending(disk, config);
+    all.push(FormerWitness {
+        cluster: identity.cluster(),
+        successor,
+        location: witness.location.to_owned(),
+        history: history::load(disk, dir, identity).history.id(),
+        id: witness.id,
+        addresses: own.map(|it| it.addresses).unwrap_or_default(),
+        is_requested: false,
+    });
+    save(disk, &all)
 }
 
 /// Records that an operator has requested the recovery of `cluster` from this member.

@@ -333,3 +333,25 @@ fn forked_halves_with_a_record_each_do_not_both_go_on_once_they_meet() {
         Ok(())
     });
 }
+
+#[test]
+fn a_former_half_does_not_serve_beside_a_salvaged_member() {
+    on_halves(true, async |cluster, former, other| {
+        let (source, dir) = (&other[0], Path::new(DATA));
+        kill(&cluster.members);
+        source.volume.corrupt(dir.join("identity"), 8);
+        source.offline(|| {
+            let open = |disk| quorate_kv::Kv::open(disk, Default::default());
+            let report = quorate::salvage::inspect(dir, open).unwrap();
+            quorate::salvage::salvage(dir, report.cluster, &quorate::files::STORE_FILES, open).unwrap();
+        });
+        cluster.partition(former);
+        start(&other[..1]).await;
+        cluster.write(source).await?;
+        start(former).await;
+        require(
+            cluster.write(&former[0]).await.is_err(),
+            "the former half takes no write",
+        )
+    });
+}
