@@ -33,7 +33,7 @@ use quorate_admin::wire::Failure;
 use quorate_admin::witness::{Witness, WitnessRequest};
 use quorate_replica::{Caller, Reporter};
 
-use crate::cluster::health::{names, reports};
+use crate::cluster::health::{alarms, names, reports};
 use crate::{Console, Context, Error};
 use failover::Probe;
 pub(crate) use failover::{PingQuestion, ProbeQuestion};
@@ -178,13 +178,21 @@ async fn gather(ctx: &Context) -> Result<Evidence, Error> {
         crate::upgrade::upgrade(ctx, UpgradeRequest {}),
         crate::witness::examine(ctx, WitnessRequest { check: true }),
     );
-    let (cluster, probes) = probed?;
+    let (mut cluster, probes) = probed?;
     let answers = vitals.answers.into_iter();
     let vitals: BTreeMap<Id, Vitals> = answers.map(|(member, it)| (Id(member.id.0), it)).collect();
     let own = vitals.get(&cluster.responder);
     let is_intact = own.is_some_and(|own| own.corrupt_block == Some(false));
     let history = history::measure(ctx, &root, &cluster, is_intact).await;
     let (witness, witness_advice) = witness?;
+    // With a slow witness or member, the reports are now several seconds old.
+    if ctx.handles().has_alarm() && alarms(&cluster).is_empty() {
+        let later = crate::cluster::cluster(ctx, ClusterRequest {}).await?;
+        // The probes belong to the earlier reports, but under an alarm no failure is tolerated anyway.
+        if !alarms(&later).is_empty() {
+            cluster = later;
+        }
+    }
     Ok(Evidence {
         cluster,
         vitals,

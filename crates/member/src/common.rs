@@ -161,6 +161,12 @@ impl Common {
         self.gate.is_disk_full()
     }
 
+    /// Whether this member has applied an alarm that is still raised.
+    #[doc(hidden)]
+    pub fn has_alarm(&self) -> bool {
+        self.member.store_status.corrupt_alarm() || self.member.store_status.no_space_alarm()
+    }
+
     /// Whether this member refuses clients because its disk is full and others can serve them.
     pub fn is_withdrawn(&self) -> bool {
         self.gate.is_withdrawn()

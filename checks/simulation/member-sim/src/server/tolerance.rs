@@ -26,9 +26,7 @@ fn is_ready(machine: &Machine<'_>) -> bool {
 /// Whether a member knows of no fault of its disk. This does not rely on the rules of `doctor`.
 async fn seems_intact(machine: &Machine<'_>) -> bool {
     is_ready(machine)
-        && machine
-            .replica()
-            .is_some_and(|it| !it.common().is_disk_full() && !it.node().repair_status().history.is_disputed)
+        && machine.replica().is_some_and(|it| !it.common().is_disk_full())
         && report(machine)
             .await
             .is_some_and(|it| it.state == RepairState::Healthy)

@@ -152,3 +152,42 @@ fn a_half_that_has_caught_up_takes_over_even_after_many_restarts() {
         Ok(())
     });
 }
+
+#[test]
+fn doctor_reports_an_alarm_that_is_raised_while_it_checks_a_slow_store() {
+    use quorate_kv::{AlarmAction, AlarmKind};
+    let run = World::run(1, async |world| {
+        let flags = Flags {
+            voters: 2,
+            witness: Some(Access(world.bucket())),
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, 2, &flags));
+        cluster.bootstrap(&cluster.members).await?;
+        cluster.bucket().set(Condition::Steady(300));
+        let machine = &cluster.members[0];
+        let tolerated = async || {
+            crate::server::doctor::examine(machine)
+                .await
+                .unwrap()
+                .tolerated_failures
+        };
+        assert_eq!(tolerated().await, 1);
+        let raise = machine.call(SETTLING, |replica| async move {
+            sleep(ELECTION / 4).await;
+            let (caller, id, kind) = (
+                Caller::default(),
+                replica.common().id().0,
+                Some(AlarmKind::Corrupt),
+            );
+            replica
+                .cluster()
+                .alarm(&caller, AlarmAction::Activate, id, kind)
+                .await
+                .is_ok()
+        });
+        assert_eq!(tokio::join!(tolerated(), raise), (0, Some(true)));
+        Ok(())
+    });
+    run.expect_success("the script");
+}
