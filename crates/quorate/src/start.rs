@@ -62,7 +62,7 @@ impl Future for Running {
 /// [`Executor`](crate::Executor), and ends if the current runtime does. `open` opens the state
 /// machine on the node's disk. The node itself uses the file names `wal-…`, `identity`, `boots`, `peers`,
 /// `whereabouts`, `refused`, `LOCK`, `incoming-snapshot`, `repairs`, `quorate-history`, `quorate-groups`,
-/// `quorate-recovering`, `quorate-unfinished` and `recovered-…` there, some of them also with `.new` at the end.
+/// `quorate-recovering`, `quorate-behind-nat`, `quorate-unfinished` and `recovered-…` there, some of them also with `.new` at the end.
 ///
 /// The node ends with [`Fatal::Refused`] about a second after its data directory is deleted, moved or replaced.
 /// The same holds for its log, its identity, and a state machine's file named `store` or `checkpoint`, unless that

@@ -97,7 +97,12 @@ fn run_with(case: Case, seed: u64, shrink: Shrink) -> Run<Vec<Remedy>> {
             }
             Ok(remedies)
         };
-        beside(scenario, beside(cluster.client(), cluster.client())).await
+        let scenario = beside(scenario, beside(cluster.client(), cluster.client()));
+        if case.has_witness() && case.has(Fault::Cloned) {
+            beside(scenario, cluster.watch_superseded_clones()).await
+        } else {
+            scenario.await
+        }
     })
 }
 

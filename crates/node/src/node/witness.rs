@@ -3,7 +3,7 @@
 use quorate_base::NodeId;
 use quorate_raft::quorum::has_quorum;
 use quorate_raft::witness::Witness;
-use quorate_raft::{Body, Change, Message, RoleKind, Timer};
+use quorate_raft::{Body, Change, Message, Raft, RoleKind, Timer};
 
 use super::Node;
 use crate::event::Nanos;
@@ -39,6 +39,15 @@ impl Node {
     #[doc(hidden)]
     pub fn set_registered(&mut self, is_registered: bool) {
         self.is_registered = is_registered;
+    }
+
+    /// A peer's process runs, but accepts no connection yet. Only it could tell that this node has started on a recent copy,
+    /// so the first takeover waits a little longer.
+    #[doc(hidden)]
+    pub fn await_starting_peer(&mut self) {
+        if let Some(client) = &mut self.witness {
+            client.await_starting_peer();
+        }
     }
 
     /// Has the record read and written now. Returns a ticket for [`has_checked_witness`](Node::has_checked_witness).
@@ -151,8 +160,15 @@ impl Node {
     /// A message arrives.
     pub(super) fn note_reach(&mut self, from: NodeId, message: &PeerMessage) {
         let campaigns = |it: &Message| matches!(it.body, Body::PreVote { .. } | Body::Vote { .. });
+        // A leader counts only what its quorum check counts. A follower whose disk hangs cannot enter a new term, but
+        // still forwards requests.
+        let follows = |raft: &Raft| match message {
+            PeerMessage::Raft(it) if campaigns(it) => false,
+            PeerMessage::Raft(it) if it.term == raft.term() => true,
+            _ => raft.role() != RoleKind::Leader,
+        };
         if let Some(client) = &mut self.witness
-            && !matches!(message, PeerMessage::Raft(it) if campaigns(it))
+            && follows(&self.raft)
         {
             client.heard(self.now, from, &self.raft);
         }

@@ -19,6 +19,8 @@ use crate::writes::Writes;
 const CHECK_INTERVAL: Nanos = 60 * 1_000_000_000;
 /// The election timeouts between reads after a failure, and under a cover, which a recovery may revoke.
 const RECHECK: Nanos = 5;
+/// Enough for a peer to finish the survey before its start, even if that times out.
+const PEER_START: Nanos = 3 * 1_000_000_000;
 
 /// What a decision depends on.
 pub(crate) struct Context<'a> {
@@ -102,6 +104,10 @@ impl Client {
         }
     }
 
+    pub fn await_starting_peer(&mut self) {
+        self.reach.extend_first_wait(PEER_START);
+    }
+
     /// The log write that a cover waits for. The node makes one if there is no other.
     pub fn disk_probe(&self) -> Option<WriteId> {
         self.covering.probe
@@ -162,7 +168,7 @@ impl Client {
             retry_at, check_at, ..
         } = self.session;
         let is_campaigning = matches!(cx.raft.role(), RoleKind::PreCandidate | RoleKind::Candidate);
-        let asks_at = is_campaigning.then_some(self.reach.led_at + self.election);
+        let asks_at = is_campaigning.then(|| self.asks_at(cx.raft));
         let deadlines = [Some(retry_at), Some(check_at), asks_at, self.covering.renew_at];
         self.deadline = deadlines.into_iter().flatten().filter(|at| *at > cx.now).min();
     }
@@ -247,9 +253,19 @@ impl Client {
         }
         // A member that has just started must not depose a leader that it has not heard yet.
         let missing = cx.raft.needs_witness_instead_of()?;
-        let has_waited = cx.now >= self.reach.led_at + self.election;
+        let has_waited = cx.now >= self.asks_at(cx.raft);
         let have_exited = missing.iter().all(|id| self.reach.is_gone(*id));
         (has_waited || have_exited).then_some(Need::Vote)
+    }
+
+    /// When a candidate may first ask for the witness's vote. The members of a half have lost their leader at the same
+    /// moment, so they take turns, or they would always split the vote.
+    fn asks_at(&self, raft: &Raft) -> Nanos {
+        let earlier = raft.config().voters.range(..raft.id());
+        let turn = raft
+            .needs_witness_instead_of()
+            .map_or(0, |missing| earlier.filter(|id| !missing.contains(id)).count());
+        self.reach.led_at + self.election + turn as Nanos * self.election / 10
     }
 
     fn pursue(&mut self, cx: &mut Context, need: Need) {
@@ -404,6 +420,12 @@ impl Client {
             let created = Some(stored.record.id);
             self.replacement = self.session.id.and(created);
             return self.set_record(cx.now, created.filter(|_| self.session.id.is_none()));
+        }
+        // A majority is elected without the witness. With a copy of a member, that can happen beside this half.
+        let is_superseded =
+            Some(stored.history) == cx.history && stored.committed.is_some_and(|it| it.term > cx.raft.term());
+        if is_superseded && self.reach.leads_half(cx.now, cx.raft) {
+            cx.raft.resign(StepDown::NewerTerm);
         }
         let Err(problem) = self.session.verify(&stored, cx.history) else {
             return self.accept(cx, pending, stored, version);

@@ -72,6 +72,10 @@ impl Covering {
         if cx.raft.leader().is_some() {
             self.resignation = None;
         }
+        // A copy may find its original only after it has taken over.
+        if !cx.is_registered && self.may_be_in_force(cx.raft) {
+            self.resign(cx.raft, StepDown::QuorumLost);
+        }
         self.renew(cx, reach);
         let leads_half = reach.leads_half(cx.now, cx.raft);
         // Another member of the cover has failed, perhaps before the cover was written.

@@ -61,6 +61,13 @@ impl Reach {
         }
     }
 
+    /// Extends the wait after this node's start, unless it has had a leader since.
+    pub fn extend_first_wait(&mut self, by: Nanos) {
+        if self.led_at == self.since {
+            self.led_at += by;
+        }
+    }
+
     pub fn set_gone(&mut self, peer: NodeId, is_gone: bool) {
         if is_gone {
             self.gone.insert(peer);

@@ -1,6 +1,6 @@
 //! Copies of a member's disk get no help from the witness.
 
-use quorate_base::Index;
+use quorate_base::{Index, LogId};
 
 use super::sites::Sites;
 
@@ -67,4 +67,32 @@ fn a_member_at_another_address_completes_no_half() {
         sites.pass(5000);
         assert_eq!(sites.node(survivors[0]).raft().leader(), None);
     }
+}
+
+#[test]
+fn a_half_stops_when_the_record_has_a_commit_of_a_later_term() {
+    for is_replaced in [false, true] {
+        let mut sites = Sites::new(2);
+        sites.kill(2);
+        sites.pass(100);
+        assert!(sites.status(1).copies.is_some());
+        let stored = sites.stored.as_mut().unwrap();
+        stored.sequence += 1;
+        stored.record.id += u64::from(is_replaced);
+        stored.committed = Some(LogId::new(2, 1));
+        for _ in 0..3 {
+            sites.pass(5000);
+            assert_eq!(sites.node(1).raft().leader(), None);
+        }
+    }
+}
+
+#[test]
+fn a_leader_that_turns_out_to_be_a_copy_gives_up_its_cover() {
+    let mut sites = Sites::new(2);
+    sites.kill(2);
+    sites.pass(100);
+    sites.node(1).set_registered(false);
+    sites.pass(100);
+    assert_eq!(sites.node(1).raft().leader(), None);
 }

@@ -295,3 +295,28 @@ fn neither_checks_nor_a_rival_starve_a_takeover_through_a_slow_store() {
     assert!([2, 3].iter().any(|id| sites.status(*id).copies.is_some()));
     assert_eq!(sites.node(2).raft().term(), Term(2));
 }
+
+#[test]
+fn the_members_of_a_half_take_turns_in_asking() {
+    let mut sites = Sites::new(4);
+    sites.latency = 200;
+    sites.kill(1);
+    sites.cluster.crash(4);
+    sites.expect(3, 1100, "1100 read");
+}
+
+#[test]
+fn a_new_leader_does_not_wait_for_a_voter_that_only_forwards_requests() {
+    let mut sites = Sites::new(4);
+    sites.latency = 600;
+    sites.cluster.host(4).disk_stalled = true;
+    sites.kill(1);
+    while sites.node(4).raft().leader().is_none_or(|id| id == NodeId(1)) {
+        sites.pass(10);
+    }
+    for _ in 0..15 {
+        sites.cluster.propose(4, "a");
+        sites.pass(100);
+    }
+    assert!([2, 3].iter().any(|id| sites.status(*id).copies.is_some()));
+}

@@ -69,7 +69,9 @@ fn roles(name: &str) -> &'static [Role] {
         "identity.new" | "boots" | "boots.new" => &[Server, Bookkeeping, Early, Restored],
         "peers" | "whereabouts" | "quorate-history" | "refused.new" => &[Server, Bookkeeping, Evidence],
         "peers.new" | "whereabouts.new" | "quorate-history.new" => &[Server, Bookkeeping],
-        "refused" | "repairs" | "repairs.new" => &[Server, Bookkeeping],
+        "quorate-behind-nat" | "quorate-behind-nat.new" | "refused" | "repairs" | "repairs.new" => {
+            &[Server, Bookkeeping]
+        }
         "quorate-recovering" | "recovered-from" | "recovered-from.new" => &[Server],
         "recovered-witness" | "recovered-witness.new" => &[Server],
         SALVAGING | SALVAGED | "incoming-snapshot" => &[Server],

@@ -143,6 +143,8 @@ pub(crate) enum Done<S: StateMachine> {
     Witness(u64, Box<quorate_node::witness::Reply>),
     /// Whether this process answers at its registered address.
     AddressChecked(bool),
+    /// Another process runs as this member at that address.
+    OriginalFound,
     /// The flaw, if any, of the store behind the witness's record with this identity.
     Audited(u64, Option<crate::WitnessProblem>),
     /// The state machine is damaged.

@@ -168,13 +168,6 @@ impl Cluster<'_> {
                     continue;
                 };
                 let missing = self.unless_rolled_back(&earlier.1 - &numbers(&rows));
-                if self.has_outlived_voters(&machine) {
-                    self.world.excuse(
-                        Excuse::UnrefusableClone,
-                        format!("{} serves beside a new cluster", machine.label),
-                    );
-                    continue;
-                }
                 if !missing.is_empty() {
                     let (label, seer) = (&machine.label, &earlier.0);
                     let what =

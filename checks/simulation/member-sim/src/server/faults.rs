@@ -358,17 +358,6 @@ impl<'a, 'b> Faults<'a, 'b> {
         if let Some(why) = self.why_unrefusable(original, &address).filter(|_| !is_isolated) {
             cluster.ledger.begin_fork(format!("{} {why}", original.label));
         }
-        // With unchanged flags it restarts the member, and the original later returns like an older copy.
-        let is_voter = self.number(original) < cluster.voters().len();
-        if cluster.has_witness()
-            && is_voter
-            && !knows_address
-            && !cluster.voters().iter().any(|it| it.is_running())
-        {
-            cluster
-                .ledger
-                .begin_fork(format!("no voter runs beside the clone of {}", original.label));
-        }
         let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
         clone.address = address;
         clone.replace_data(original.volume.copy(DATA));

@@ -31,8 +31,6 @@ pub struct Machine<'a> {
     pub was_falsified: Cell<bool>,
     /// Its present directory is that of a member of the second cluster.
     pub is_foreign: Cell<bool>,
-    /// Its directory was taken away, and none was put in its place.
-    pub has_lost_directory: Cell<bool>,
     /// Its present directory is an older copy.
     pub is_rolled_back: Cell<bool>,
     /// That copy has every entry that the witness knew of.
@@ -65,7 +63,6 @@ impl<'a> Machine<'a> {
             is_falsified: Cell::default(),
             was_falsified: Cell::default(),
             is_foreign: Cell::default(),
-            has_lost_directory: Cell::default(),
             is_rolled_back: Cell::default(),
             satisfies_witness: Cell::default(),
             is_crossed: Cell::default(),
@@ -205,7 +202,6 @@ impl<'a> Machine<'a> {
         self.is_falsified.set(false);
         self.is_foreign.set(false);
         self.is_rolled_back.set(false);
-        self.has_lost_directory.set(data.is_none());
         self.replaced_at.set(self.world.journal.now());
         self.volume.replace(DATA, data)
     }

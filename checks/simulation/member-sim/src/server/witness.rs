@@ -12,12 +12,23 @@ use std::time::Duration;
 use quorate::LogId;
 use quorate_node::witness::{Stored, WITNESS_LEVEL};
 use quorate_replica::{ids, peer_url};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::SETTLING;
 use super::cluster::{Cluster, Machines};
 use super::machine::Machine;
 use crate::world::{Bucket, Condition, beside};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Enough for a read that times out, the pause after it, and a slow read.
+const RESIGNATION: Duration = Duration::from_secs(10);
+
+fn is_covered(machine: &Machine<'_>) -> bool {
+    machine.replica().is_some_and(|it| {
+        let is_even = it.node().status().membership.voters.len().is_multiple_of(2);
+        is_even && it.node().witness().is_some_and(|it| it.copies.is_some())
+    })
+}
 
 /// Whether this member could use the witness that its flags name, and does not need it.
 pub fn health(machine: &Machine<'_>) -> Result<(), String> {
@@ -94,7 +105,12 @@ impl<'a> Cluster<'a> {
             peer.label != original.label && peer.is_running() && !is_cut
         };
         let can_use_witness = self.has_witness() && self.voters().iter().any(|it| it.label == original.label);
-        (can_use_witness && original.is_running() && !self.voters().iter().any(reaches_both))
+        // A clone that has found its original needs a majority.
+        let is_reachable = |it: &Machine| it.replica().is_some() && !network.separates(&it.address, address);
+        let has_peer = |it: &Rc<Machine>| it.label != original.label && it.is_running();
+        let may_lead =
+            !is_reachable(original) || original.is_crossed.get() || self.voters().iter().any(has_peer);
+        (can_use_witness && may_lead && original.is_running() && !self.voters().iter().any(reaches_both))
             .then_some("and its clone have no voter that reaches both")
     }
 
@@ -134,19 +150,31 @@ impl<'a> Cluster<'a> {
         beside(store, network).await
     }
 
+    /// Fails if a clone continues to lead by means of a witness that has a commit of a later term. No excuse covers that.
+    pub async fn watch_superseded_clones<T>(&self) -> Result<T, String> {
+        let mut since = Instant::now();
+        while since.elapsed() < RESIGNATION {
+            sleep(POLL_INTERVAL).await;
+            if !self
+                .clones
+                .borrow()
+                .iter()
+                .any(|it| is_covered(it) && self.can_read_later_term(it))
+            {
+                since = Instant::now();
+            }
+        }
+        Err("a clone uses the witness, although that has a commit of a later term".into())
+    }
+
     /// Fails once a clone at another address leads by means of the witness. No excuse covers that.
     pub async fn watch_clones<T>(&self) -> Result<T, String> {
-        let is_covered = |clone: &Machine| {
-            clone.replica().is_some_and(|it| {
-                let is_even = it.node().status().membership.voters.len().is_multiple_of(2);
-                is_even && it.node().witness().is_some_and(|it| it.copies.is_some())
-            })
-        };
         // Its own list proves nothing, since a leader can change that.
         let mut registered = BTreeSet::new();
         loop {
-            sleep(Duration::from_millis(100)).await;
+            sleep(POLL_INTERVAL).await;
             self.note_leading_copy();
+            self.note_lone_clone();
             for clone in self
                 .clones
                 .borrow()
@@ -161,6 +189,33 @@ impl<'a> Cluster<'a> {
                 }
             }
         }
+    }
+
+    /// A clone with unchanged flags that finds no voter at its start sees what a restart behind NAT would see.
+    fn note_lone_clone(&self) {
+        for clone in self.clones.borrow().iter() {
+            let is_exact = self
+                .voters()
+                .iter()
+                .any(|it| it.address == clone.flags.borrow().address());
+            let Some(uptime) = clone.uptime().filter(|it| is_exact && *it <= POLL_INTERVAL) else {
+                continue;
+            };
+            let has_run = |it: &Rc<Machine>| it.history() == clone.history() && it.uptime() >= Some(uptime);
+            if self.has_witness() && clone.history().is_some() && !self.voters().iter().any(has_run) {
+                self.ledger
+                    .begin_fork(format!("no voter ran while {} started", clone.label));
+            }
+        }
+    }
+
+    fn can_read_later_term(&self, machine: &Machine<'_>) -> bool {
+        let stored = self.bucket().content().and_then(|it| Stored::decode(&it));
+        let committed = stored
+            .filter(|it| Some(it.history) == machine.history())
+            .and_then(|it| it.committed);
+        matches!(self.bucket().condition(), Condition::Steady(_))
+            && committed.map(|it| it.term) > machine.replica().map(|it| it.node().status().term)
     }
 
     /// The latest committed entry that the witness knows of.
@@ -193,16 +248,6 @@ impl<'a> Cluster<'a> {
             || to.is_crossed.get()
             || to.uptime().is_none_or(|it| it < recently)
             || moments.any(|at| world.network.separated_at(&from.address, &to.address, at))
-    }
-
-    /// Whether all voters have lost the directory that this clone has, and have bootstrapped another cluster.
-    pub fn has_outlived_voters(&self, clone: &Machine<'_>) -> bool {
-        let is_new = |it: &Rc<Machine>| it.has_lost_directory.get() && it.history() != clone.history();
-        self.has_witness()
-            && self.members.iter().all(|it| it.label != clone.label)
-            && self.voters().iter().all(is_new)
-            && clone.history().is_some()
-            && self.voters().iter().any(|it| it.history().is_some())
     }
 
     /// Whether a machine has data of the second cluster. An empty voter gets that without a fault, if its address

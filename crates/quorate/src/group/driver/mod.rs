@@ -408,6 +408,7 @@ impl<S: StateMachine> Driver<S> {
             }
             Done::Witness(number, reply) => self.node.step_witness(now, number, *reply),
             Done::AddressChecked(is_there) => self.address_checked(is_there),
+            Done::OriginalFound => self.original_found(),
             Done::Audited(id, flaw) => self.audited(id, flaw),
             Done::Damage(damage) => self.take_damage(damage)?,
             Done::Digest(stream, digest) => {

@@ -29,6 +29,9 @@ pub(super) struct Witnessing {
     /// Whether this process has run at its registered address. An update before a planned move does not undo that.
     is_registered: Option<bool>,
     address_probe: Option<JoinSet<()>>,
+    /// Asks once what runs at that address, since a copy may have its original's configuration.
+    original_probe: Option<JoinSet<()>>,
+    is_copy: bool,
     audit: Option<Audit>,
     /// The node's status when it was last published.
     taken: Option<WitnessStatus>,
@@ -52,6 +55,12 @@ impl<S: StateMachine> Driver<S> {
     pub(super) fn continue_witness(&mut self) {
         self.check_address();
         self.audit_store();
+        if let Attachment::Root(root) = &self.attachment
+            && self.node.raft().leader().is_none()
+            && root.links.was_refused()
+        {
+            self.node.await_starting_peer();
+        }
         if let Some(Request {
             number,
             location,
@@ -96,13 +105,22 @@ impl<S: StateMachine> Driver<S> {
         else {
             return;
         };
-        if listed.is_empty()
-            || self
-                .members
-                .own_addresses(id)
-                .iter()
-                .all(|it| listed.contains(it))
-        {
+        self.witnessing.original_probe.get_or_insert_with(|| {
+            let (links, shared, listed) = (root.links.clone(), self.shared.clone(), listed.clone());
+            let mut task = JoinSet::new();
+            task.spawn(async move {
+                if links.is_original_at(&listed).await {
+                    shared.inbox.done(Done::OriginalFound);
+                }
+            });
+            task
+        });
+        let is_listed = self
+            .members
+            .own_addresses(id)
+            .iter()
+            .all(|it| listed.contains(it));
+        if listed.is_empty() || (is_listed && !self.witnessing.is_copy) {
             return self.address_checked(true);
         }
         self.node.set_registered(false);
@@ -116,11 +134,15 @@ impl<S: StateMachine> Driver<S> {
                     if is_retry {
                         tokio::time::sleep(ADDRESS_RETRY).await;
                     }
-                    shared
-                        .inbox
-                        .done(Done::AddressChecked(links.is_this_process_at(&listed).await));
+                    let is_there = links.is_this_process_at(&listed).await;
+                    shared.inbox.done(Done::AddressChecked(is_there));
                 });
         }
+    }
+
+    pub(super) fn original_found(&mut self) {
+        (self.witnessing.is_copy, self.witnessing.is_registered) = (true, None);
+        self.address_checked(false);
     }
 
     pub(super) fn address_checked(&mut self, is_there: bool) {

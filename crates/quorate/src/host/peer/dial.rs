@@ -424,7 +424,10 @@ impl Greeter {
             Answer::Refused { verdict, why } => Err(match verdict {
                 Verdict::Final => Failed::ForGood(why),
                 Verdict::Removed => Failed::Removed,
-                Verdict::Retry | Verdict::Protocol => Failed::Now(format!("refused: {why}")),
+                Verdict::Retry | Verdict::Protocol => {
+                    links.note_temporary_refusal();
+                    Failed::Now(format!("refused: {why}"))
+                }
             }),
             Answer::Welcome(_) => Err(Failed::Now("unexpected handshake response".to_owned())),
         }

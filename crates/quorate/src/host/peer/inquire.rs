@@ -88,9 +88,15 @@ pub(crate) async fn runs_at(
     nonce: Option<u64>,
     addresses: &[String],
 ) -> Option<bool> {
+    let reply = survey_first(transport, addresses).await?;
+    Some(reply.view().is_some_and(|view| view.nonce == nonce))
+}
+
+/// The reply to a survey from the first of these addresses that gives one.
+pub(super) async fn survey_first(transport: &dyn Transport, addresses: &[String]) -> Option<Reply> {
     for address in addresses {
         if let Ok(reply) = ask(transport, address, Question::Survey, Vec::new()).await {
-            return Some(reply.view().is_some_and(|view| view.nonce == nonce));
+            return Some(reply);
         }
     }
     None

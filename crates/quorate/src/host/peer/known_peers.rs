@@ -18,7 +18,7 @@ use quorate_node::handshake::{Hello, Refusal};
 use quorate_node::known_peers::{Changed, KnownPeers};
 use quorate_raft::Membership;
 
-use super::own_addresses::OwnAddresses;
+use super::own_addresses::{self, OwnAddresses};
 use crate::data_dir::identity::Identity;
 use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
@@ -189,6 +189,21 @@ impl KnownPeersFile {
             .unwrap_or_else(|error| Err(io::Error::other(error)))
     }
 
+    /// See [`own_addresses::is_behind_nat`]. False after an error.
+    pub(crate) async fn is_behind_nat(&self, listed: &[String], observed: Option<bool>) -> bool {
+        let listed = listed.to_vec();
+        let (one, file) = (self.saving.clone().lock_owned().await, self.file.clone());
+        let found = spawn_blocking(move || {
+            let _held = (one, file.directory_lock()?);
+            own_addresses::is_behind_nat(&*file.disk, &listed, observed)
+        });
+        let found = found.await.unwrap_or_else(|error| Err(io::Error::other(error)));
+        found.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read or record whether this member is behind NAT");
+            false
+        })
+    }
+
     /// Makes all changes durable, at least those up to `wait_for`. The task that waits here may be dropped at
     /// any moment: a greeting has a time limit, and connections end with the node. So a save does not depend
     /// on it. It runs to its end before another one begins, and reports its result in any case.
@@ -250,6 +265,15 @@ impl Saver {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    /// Keeps the directory locked, unless the node has released it.
+    fn directory_lock(&self) -> io::Result<impl Sized + use<>> {
+        let state = self.state();
+        if state.closed {
+            return Err(io::Error::other("the node has stopped"));
+        }
+        Ok(state.lock.clone())
+    }
+
     /// See [`KnownPeersFile::record_addresses`]. Runs on one thread at a time.
     fn record_addresses(
         &self,
@@ -257,13 +281,7 @@ impl Saver {
         configured: &[String],
         listed: &[String],
     ) -> io::Result<OwnAddresses> {
-        let lock = {
-            let state = self.state();
-            if state.closed {
-                return Err(io::Error::other("the node has stopped"));
-            }
-            state.lock.clone()
-        };
+        let lock = self.directory_lock()?;
         let disk = &*self.disk;
         let before = OwnAddresses::load(disk)?;
         // A member that never moved still has the addresses that it was founded with.

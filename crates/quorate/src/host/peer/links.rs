@@ -21,7 +21,7 @@ use quorate_raft::Membership;
 use tokio::sync::watch;
 use tracing::Instrument;
 
-use super::inquire::{inquire, runs_at};
+use super::inquire::{inquire, runs_at, survey_first};
 use super::known_peers::KnownPeersFile;
 use super::link::{LaneLock, Link, distinct};
 use super::listen::PROGRESS;
@@ -105,6 +105,7 @@ struct State {
     refused_by: BTreeSet<NodeId>,
     /// This node's addresses in its own configuration. Greetings name them before those in the log.
     own_addresses: Vec<String>,
+    was_refused: bool,
     /// `None` before the network has started, and after it has ended.
     dialing: Option<Arc<Dialing>>,
     tasks: JoinSet<()>,
@@ -225,14 +226,38 @@ impl Links {
             return false;
         };
         let nonce = dialing.myself.info.nonces.last().copied();
-        let is_there = runs_at(&*dialing.transport, nonce, addresses).await;
+        if let Some(is_there) = runs_at(&*dialing.transport, nonce, addresses).await {
+            dialing.known_peers.is_behind_nat(addresses, Some(false)).await;
+            return is_there;
+        }
         // Behind NAT, a node may not reach itself. If it announces no other address, a member that dials it has used these.
-        is_there.unwrap_or_else(|| {
-            let state = self.lock();
-            let is_no_other = |own: &String| addresses.contains(own) || is_wildcard(own);
-            state.own_addresses.iter().all(is_no_other)
-                && state.peers.values().any(|it| it.is_here && !it.guest)
-        })
+        let is_no_other = |own: &String| addresses.contains(own) || is_wildcard(own);
+        if !self.lock().own_addresses.iter().all(is_no_other) {
+            return false;
+        }
+        let is_dialed = self.lock().peers.values().any(|it| it.is_here && !it.guest);
+        let was_dialed = dialing
+            .known_peers
+            .is_behind_nat(addresses, is_dialed.then_some(true))
+            .await;
+        is_dialed || was_dialed
+    }
+
+    /// Whether another process with this member's ID and history answers at one of these addresses.
+    pub(crate) async fn is_original_at(&self, addresses: &[String]) -> bool {
+        let Some(dialing) = self.lock().dialing.clone() else {
+            return false;
+        };
+        let (me, nonce) = (self.lock().me, dialing.myself.info.nonces.last().copied());
+        let reply = survey_first(&*dialing.transport, addresses).await;
+        let is_found = reply.as_ref().and_then(|it| it.view()).is_some_and(|view| {
+            let has_same_history = view.history.id().is_some() && view.history.id() == self.history().id();
+            has_same_history && view.member == me && view.nonce != nonce
+        });
+        if is_found {
+            dialing.known_peers.is_behind_nat(addresses, Some(false)).await;
+        }
+        is_found
     }
 
     /// The greeting for a connection to `to`, with all addresses of this node.
@@ -268,6 +293,15 @@ impl Links {
             }
         };
         state.asking.spawn(ask.in_current_span());
+    }
+
+    pub(super) fn note_temporary_refusal(&self) {
+        self.lock().was_refused = true;
+    }
+
+    /// Whether a peer has ever told this process to connect again later.
+    pub(crate) fn was_refused(&self) -> bool {
+        self.lock().was_refused
     }
 
     /// A peer has answered this leader.

@@ -18,6 +18,9 @@ use serde::{Deserialize, Serialize};
 const FILE: &str = "whereabouts";
 /// The next version of the file, before it takes the name.
 const STAGING: &str = "whereabouts.new";
+/// The registered addresses at which a peer has reached this member, although it does not reach itself there.
+const BEHIND_NAT: &str = "quorate-behind-nat";
+const BEHIND_NAT_STAGING: &str = "quorate-behind-nat.new";
 /// No list of addresses is as long.
 const MAX_LEN: u64 = 1 << 20;
 
@@ -58,14 +61,9 @@ impl OwnAddresses {
 
     /// Loads the file. `None`: the member never moved.
     pub(crate) fn load(disk: &dyn Disk) -> io::Result<Option<OwnAddresses>> {
-        let file = match disk.open(FILE, false) {
-            Ok(file) => file,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(error),
-        };
-        let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
-        file.read_at(0, &mut bytes)?;
-        Ok(Some(serde_json::from_slice(&bytes)?))
+        Ok(read(disk, FILE)?
+            .map(|bytes| serde_json::from_slice(&bytes))
+            .transpose()?)
     }
 
     /// Replaces the file. Durable when it returns.
@@ -74,6 +72,29 @@ impl OwnAddresses {
         text.push(b'\n');
         replace_file(disk, FILE, STAGING, &text)
     }
+}
+
+fn read(disk: &dyn Disk, name: &str) -> io::Result<Option<Vec<u8>>> {
+    let file = match disk.open(name, false) {
+        Ok(file) => file,
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        Err(error) => return Err(error),
+    };
+    let mut bytes = vec![0; file.len()?.min(MAX_LEN) as usize];
+    file.read_at(0, &mut bytes)?;
+    Ok(Some(bytes))
+}
+
+/// Whether [`BEHIND_NAT`] has these addresses, after recording what this process has `observed`.
+pub(super) fn is_behind_nat(disk: &dyn Disk, listed: &[String], observed: Option<bool>) -> io::Result<bool> {
+    let text = listed.join("\n").into_bytes();
+    let recorded = read(disk, BEHIND_NAT)?.is_some_and(|it| it == text);
+    match (recorded, observed) {
+        (false, Some(true)) => replace_file(disk, BEHIND_NAT, BEHIND_NAT_STAGING, &text)?,
+        (true, Some(false)) => disk.remove(BEHIND_NAT).and_then(|()| disk.sync_dir())?,
+        _ => {}
+    }
+    Ok(observed.unwrap_or(recorded))
 }
 
 /// A member that is started without addresses gets wildcard or loopback addresses by default. They mean

@@ -107,7 +107,7 @@ fn beside_the_voters_of_a_twin_only_an_exact_clone_serves() {
 }
 
 #[test]
-fn a_wildcard_address_behind_nat_takes_over_but_its_clone_does_not() {
+fn a_wildcard_address_behind_nat_takes_over_once_a_peer_has_ever_dialed_it() {
     let run = World::run(1, async |world| {
         // A wildcard would replace a loopback address.
         let members = ["n1", "n2"].map(|name| (name.to_owned(), format!("{name}.invalid:2380")));
@@ -139,12 +139,18 @@ fn a_wildcard_address_behind_nat_takes_over_but_its_clone_does_not() {
             .borrow_mut()
             .members
             .insert(name, "0.0.0.0:2380".into());
-        machine.start();
-        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
         let clone = start_clone(cluster, &machine, false);
         clone.isolate();
+        machine.start();
         assert_serves_nothing(cluster, &[clone]).await;
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
         other.kill();
+        outage(cluster, &machine).await;
+        let clone = start_clone(cluster, &machine, false);
+        sleep(ELECTION).await;
+        machine.lose_power();
+        assert_serves_nothing(cluster, &[clone]).await;
+        machine.start();
         outage(cluster, &machine).await;
         cluster.check().await
     });
@@ -170,4 +176,53 @@ fn a_half_stops_when_it_meets_a_majority_that_a_clone_leads() {
         Ok(())
     });
     run.expect_success("the script");
+}
+
+#[test]
+fn an_exact_clone_that_has_found_its_original_never_takes_over() {
+    on_idle_clusters(&[2], &[0, 1], async |cluster, half| {
+        let halves = halves(cluster);
+        let original = &halves[half][0];
+        halves[1 - half][0].kill();
+        outage(cluster, original).await;
+        let clone = [start_clone(cluster, original, false)];
+        assert_serves_nothing(cluster, &clone).await;
+        original.kill();
+        assert_serves_nothing(cluster, &clone).await;
+        original.start();
+        outage(cluster, original).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn an_exact_clone_that_has_taken_over_stops_when_the_voters_return() {
+    on_idle_clusters(&[2], &[0, 1], async |cluster, cloned| {
+        cluster.members.iter().for_each(|it| it.lose_power());
+        let clone = start_clone(cluster, &cluster.members[cloned], false);
+        clone.isolate();
+        sleep(4 * ELECTION).await;
+        assert!(status(&clone).copies.is_some());
+        cluster.members.iter().for_each(|machine| machine.start());
+        sleep(10 * ELECTION).await;
+        assert_serves_nothing(cluster, &[clone]).await;
+        outage(cluster, &cluster.members[0]).await;
+        Ok(())
+    });
+}
+
+#[test]
+fn a_recent_copy_waits_for_a_peer_that_is_starting() {
+    on_idle_clusters(&[2], &[0, 1], async |cluster, copied| {
+        let (machine, peer) = (&cluster.members[copied], &cluster.members[1 - copied]);
+        let copy = machine.volume.copy(DATA);
+        cluster.write(machine).await?;
+        cluster.members.iter().for_each(|it| it.lose_power());
+        machine.replace_data(copy);
+        // Its survey gets no reply.
+        peer.start();
+        sleep(ELECTION / 10).await;
+        machine.start();
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await
+    });
 }
