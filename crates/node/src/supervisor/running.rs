@@ -44,6 +44,16 @@ impl Running {
         other.leads && self.is_split_from(other)
     }
 
+    /// Whether half of the voters have forked from this member, and have committed entries of a later term. This member
+    /// must then not lead. Their leader may be a clone at an address that nobody has registered.
+    pub fn is_overtaken_by(&self, other: &View) -> bool {
+        self.is_split_from(other)
+            && other
+                .history
+                .last()
+                .is_some_and(|it| it.term > self.view.last.term)
+    }
+
     /// Whether half of the voters have forked from this member, including that one.
     pub fn is_split_from(&self, other: &View) -> bool {
         let own = &self.view;

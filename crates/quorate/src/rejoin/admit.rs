@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_base::{Backoff, LogId, NodeId};
 use quorate_node::rejoin::{Applicant, Data, Denial, Question, Reply, View, is_replacement};
 use quorate_node::supervisor::{Action, Supervisor};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::directory::{self, Found, Inspection};
 use super::lobby::Lobby;
@@ -211,8 +211,10 @@ impl Rejoin {
     ) -> Result<Outcome, Box<Exit>> {
         if let Some(loss) = found.loss.as_ref().filter(|_| contacts.is_empty()) {
             // The cluster may have grown since this member's configuration was written.
-            let is_visited =
-                self.is_automatic() && tokio::time::timeout(LISTEN, lobby.visited()).await.is_ok();
+            let is_visited = self.is_automatic()
+                && tokio::time::timeout(LISTEN, lobby.visited_by_other_than(&Default::default()))
+                    .await
+                    .is_ok();
             if !is_visited {
                 let may_have_peers = found.owner.is_none() && self.last_run.is_none();
                 return Err(self.exit(loss.clone(), RejoinError::Alone(loss.explain()), may_have_peers));
@@ -220,7 +222,8 @@ impl Rejoin {
         }
         let (began, mut backoff) = (Instant::now(), Backoff::new(PAUSES.0, PAUSES.1));
         loop {
-            contacts.add_visitors(lobby.visitors());
+            let surveyed = lobby.visitors();
+            contacts.add_visitors(surveyed.clone());
             let survey = contacts
                 .survey(
                     transport,
@@ -237,9 +240,10 @@ impl Rejoin {
                     Action::Start => return Ok(Outcome::Start),
                     // Members that the configuration does not list may have data, and are about to connect.
                     Action::Bootstrap if began.elapsed() < LISTEN => {
-                        sleep_until(began + LISTEN).await;
+                        let _ = timeout_at(began + LISTEN, lobby.visited_by_other_than(&surveyed)).await;
                         break None;
                     }
+                    Action::Bootstrap if lobby.visitors() != surveyed => break None,
                     Action::Bootstrap => {
                         survey::announce_bootstrap(transport, survey.addresses, survey.replies).await;
                         return Ok(Outcome::Start);

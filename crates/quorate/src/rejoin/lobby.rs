@@ -53,10 +53,10 @@ impl Lobby {
         self.shared.visitors.borrow().clone()
     }
 
-    /// Completes when there is a visitor.
-    pub async fn visited(&self) {
+    /// Completes when there is a visitor that is not `known`.
+    pub async fn visited_by_other_than(&self, known: &BTreeSet<String>) {
         let mut visitors = self.shared.visitors.subscribe();
-        let _ = visitors.wait_for(|visitors| !visitors.is_empty()).await;
+        let _ = visitors.wait_for(|visitors| visitors != known).await;
     }
 
     /// Completes when another initial member has found all of them empty, including this applicant.
@@ -114,7 +114,13 @@ impl Shared {
         // The asker tries again if this does not arrive.
         let _ = write_flushed(&mut stream, &bytes).await;
         let is_founder = applicant.data == Data::Empty && !applicant.founders.is_empty();
-        if is_trusted && is_founder && question == Some(Question::Bootstrap(applicant.nonce)) {
+        // The announcer has not asked a member that only this process knows of.
+        let knows_more = self
+            .visitors
+            .borrow()
+            .iter()
+            .any(|it| !self.contacts.contains(it));
+        if is_trusted && is_founder && !knows_more && question == Some(Question::Bootstrap(applicant.nonce)) {
             self.may_bootstrap.send_replace(true);
         }
     }

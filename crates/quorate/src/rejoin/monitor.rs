@@ -148,8 +148,9 @@ async fn meet_successor<S: StateMachine>(
             survey::finds(transport, addresses, &own.addresses, &|view| {
                 if own.is_succeeded_by(view) {
                     found.get_or_init(|| Cause::Superseded);
-                } else if own.is_contradicted_by(view)
-                    && (leads_half || !reaches_leader(node, &node.status()))
+                } else if (own.is_contradicted_by(view)
+                    && (leads_half || !reaches_leader(node, &node.status())))
+                    || (leads_half && own.is_overtaken_by(view))
                 {
                     found.get_or_init(|| Cause::Contradicted);
                 } else if own.is_split_from(view) {

@@ -226,3 +226,30 @@ fn a_recent_copy_waits_for_a_peer_that_is_starting() {
         cluster.wait_until_healthy(&cluster.members, SETTLING).await
     });
 }
+
+#[test]
+fn wiped_members_do_not_bootstrap_beside_a_survivor_that_has_moved() {
+    for has_witness in [true, false] {
+        let run = on_idle_cluster(2, async |cluster| {
+            let [moved, other] = halves(cluster).map(|half| half[0].clone());
+            moved.kill();
+            let survivor = start_clone(cluster, &moved, true);
+            sleep(SETTLING / 2).await;
+            if !has_witness {
+                cluster.bucket().set(Condition::Silent);
+            }
+            other.kill();
+            sleep(4 * ELECTION).await;
+            // The survivor connects only to the second one.
+            for machine in [&moved, &other] {
+                machine.replace_data(None);
+                machine.start();
+                sleep(ELECTION / 10).await;
+            }
+            sleep(SETTLING / 2).await;
+            assert_eq!(other.history(), survivor.history().filter(|_| has_witness));
+            Ok(())
+        });
+        run.expect_success(has_witness);
+    }
+}
