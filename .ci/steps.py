@@ -80,7 +80,7 @@ LINTS = [
         ruff check --quiet --select E4,E7,E9,F --ignore E731 .ci checks $scripts
         mypy --config-file checks/mypy.ini --cache-dir target/mypy
         strict="mypy --strict --follow-imports=silent --scripts-are-modules --cache-dir target/mypy-strict"
-        $strict --exclude '/(compat|kubernetes|limits)/' checks/processes checks/proof checks/support/harness
+        $strict --exclude '/(compat|kubernetes)/' checks/processes checks/proof checks/support/harness
         $strict checks/benchmarks/train.py docs/build packaging/release packaging/licenses.py
         $strict .ci/main.py .ci/runner.py .ci/steps.py""",
         needs="install/python",
@@ -133,6 +133,11 @@ PROCESSES = [
     check("processes/backups", f"checks.protocols.etcd.backups {QUORATE} {WEED}", "install/weed", "etcdctl openssl"),
     check("processes/encrypted-backups", f"checks.protocols.etcd.backups {QUORATE} {WEED} --encrypted", "install/weed", "etcdctl openssl age"),
     check("processes/interrupted", f"checks.processes.interrupted {QUORATE} {ETCD} --points 8", "install/etcd", "strace"),
+    # These loads peak at about 70 % of the limit, and at more than twice the limit without the budget.
+    check(
+        "processes/memory",
+        f"checks.processes.limits {QUORATE} --memory-only --only 'gRPC routes' 'gateway routes' 'ZooKeeper routes' 'lists, streamed' 'a large node'",
+    ),
     check("processes/durability", f"checks.processes.durability {QUORATE} {CLIENT}", "build/client", "strace", Lane.EXCLUSIVE),
     check(
         "processes/faults",
