@@ -105,7 +105,7 @@ async fn json_watchers_of_large_values_stay_within_the_limit() {
     };
     let mut watchers: Vec<_> = (0..150).map(watch).collect();
     let mut kv = server.kv().await;
-    for (length, is_one_chunk) in [(190_000, true), (1_500_000, false)] {
+    for length in [190_000, 1_500_000] {
         let put = pb::PutRequest {
             key: "a".into(),
             value: vec![b'v'; length].into(),
@@ -120,7 +120,7 @@ async fn json_watchers_of_large_values_stay_within_the_limit() {
                 scope.spawn(move || {
                     let chunks = chunks_of_line(watcher);
                     assert!(chunks.iter().sum::<usize>() > length / 3 * 4);
-                    assert_eq!(chunks.len() == 1, is_one_chunk);
+                    assert_eq!(chunks.len(), 1);
                 });
             }
         });

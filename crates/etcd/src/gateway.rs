@@ -2,6 +2,7 @@
 //! gRPC connection.
 
 mod body;
+mod chunks;
 mod encoder;
 mod watch;
 mod websocket;
@@ -28,23 +29,27 @@ use quorate_proto::json;
 use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
-use quorate_replica::Caller;
 use quorate_replica::budget::Reservation;
+use quorate_replica::{Caller, Chunks};
 use tokio::time::{Instant, timeout_at};
 use tokio_stream::{Stream, StreamExt};
 use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use tonic::codegen::http::request::Parts;
-use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
+use tonic::codegen::http::{
+    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
+};
 use tonic::{Code, Status};
 
 use crate::caller::{self, Peer, request_from};
 use crate::errors;
 use crate::grpc::failures::{Attempt, FindKey, HasKey};
+use crate::grpc::time_to_live::{JsonKeys, TimeToLive};
 use crate::grpc::unary::nested_too_deep;
 use crate::grpc::{Api, Reply, Shared, slow};
 use crate::time_limit::{self, UntilDeadline};
 use crate::transfer::{self, Admitted, Outgoing, SharedUpload};
 use body::{Lines, MAX_INLINE};
+pub use chunks::ChunkJoiner;
 use encoder::JsonEncoder;
 
 const JSON: &str = "application/json";
@@ -116,6 +121,8 @@ fn takes_many(call: &str) -> bool {
 async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
     let limit = limit(&api.shared);
     let (parts, body) = request.into_parts();
+    let is_chunked = |_: &_| parts.version == Version::HTTP_11 && !websocket::is_asked_for(&parts.headers);
+    let joiner = parts.extensions.get::<ChunkJoiner>().filter(is_chunked).cloned();
     let caller = identify(&parts);
     let mut attempt = Attempt::begin(&api.shared.handles, &caller);
     let deadline = match parts.method {
@@ -125,7 +132,7 @@ async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
     };
     let mut response = match deadline {
         Ok(deadline) => {
-            let served = dispatch(api.clone(), call, &mut attempt, body, limit, deadline);
+            let served = dispatch(api.clone(), call, &mut attempt, body, limit, deadline, joiner);
             match deadline {
                 Some(at) => timeout_at(at, served)
                     .await
@@ -160,17 +167,24 @@ macro_rules! calls {
     (keys: $($key_path:literal => $start:ident,)* others: $($($path:literal)|+ => $method:ident,)*) => {
         fn is_known(call: &str) -> bool {
             matches!(call, "watch" | "lease/keepalive" | "maintenance/snapshot" | "election/observe" $(| $key_path)* $($(| $path)+)*)
+                || TIME_TO_LIVE.contains(&call)
         }
 
         async fn unary(api: &Api, call: &str, caller: &Caller, body: Bytes, deadline: Option<Instant>) -> Result<Response<Body>, Status> {
             match call {
                 $($key_path => reply(api, api.$start(caller, read(api, body).await?).await?, deadline).await,)*
                 $($($path)|+ => whole(api, api.$method(request_from(caller, read(api, body).await?)).await?).await,)*
+                _ if TIME_TO_LIVE.contains(&call) => match api.time_to_live(caller, read(api, body).await?, JsonKeys::new).await? {
+                    TimeToLive::Message(message) => whole(api, tonic::Response::new(message)).await,
+                    TimeToLive::Streamed(chunks) => Ok(of_chunks(chunks, deadline)),
+                },
                 _ => Err(Status::not_found("Not Found")),
             }
         }
     };
 }
+
+const TIME_TO_LIVE: [&str; 2] = ["lease/timetolive", "kv/lease/timetolive"];
 
 calls! {
     keys:
@@ -182,7 +196,6 @@ calls! {
     "kv/compaction" => compact,
     "lease/grant" => lease_grant,
     "lease/revoke" | "kv/lease/revoke" => lease_revoke,
-    "lease/timetolive" | "kv/lease/timetolive" => lease_time_to_live,
     "lease/leases" | "kv/lease/leases" => lease_leases,
     "cluster/member/add" => member_add,
     "cluster/member/remove" => member_remove,
@@ -246,6 +259,7 @@ async fn dispatch(
     body: Body,
     limit: usize,
     deadline: Option<Instant>,
+    joiner: Option<ChunkJoiner>,
 ) -> Response<Body> {
     let (caller, upload) = (attempt.caller, SharedUpload::new(&api));
     let length = body
@@ -260,13 +274,14 @@ async fn dispatch(
     ));
     match call {
         "watch" => match api
-            .open_watch(
+            .open_watch_as(
+                Some(&watch::FORMAT),
                 messages(body, limit, upload),
                 caller::without_leader_check(caller),
             )
             .await
         {
-            Ok(responses) => of_lines(watch::lines(api, UntilDeadline::new(responses, deadline))),
+            Ok(responses) => of_lines(watch::lines(UntilDeadline::new(responses, deadline), joiner)),
             Err(status) => stream_failed(&status),
         },
         "lease/keepalive" => {
@@ -290,7 +305,7 @@ async fn dispatch(
         },
         "election/observe" => match collected::<LeaderRequest>(&api, body, upload).await {
             Ok(request) => match body::first(api.observe_leader(request.name, caller.clone())).await {
-                Ok(responses) => streamed(responses, deadline),
+                Ok(responses) => streamed(responses, deadline).map(|body| chunks::whole_frames(body, joiner)),
                 Err(status) => stream_failed(&status),
             },
             Err(status) => stream_failed(&status),
@@ -398,7 +413,10 @@ async fn reply<M: Message + Name + 'static>(
         Reply::Large(download) => download,
     };
     let chunks = download.encode(JsonEncoder::new(api.partial_header())).await;
-    let chunks = chunks.map_err(errors::status)?;
+    Ok(of_chunks(chunks.map_err(errors::status)?, deadline))
+}
+
+fn of_chunks(chunks: Chunks, deadline: Option<Instant>) -> Response<Body> {
     let mut response = text(StatusCode::OK, JSON, "");
     if let Some(length) = chunks.length() {
         response.headers_mut().insert(CONTENT_LENGTH, length.into());
@@ -406,7 +424,7 @@ async fn reply<M: Message + Name + 'static>(
     let chunks = chunks.map(|chunk| chunk.map_err(errors::status));
     *response.body_mut() = Body::from_stream(UntilDeadline::new(chunks, deadline));
     response.extensions_mut().insert(Fragmented);
-    Ok(response)
+    response
 }
 
 /// A line for each response, up to the deadline.

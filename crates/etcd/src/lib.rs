@@ -37,6 +37,8 @@ use crate::grpc::{Api, Shared};
 use crate::handles::Handles;
 
 pub use caller::Peer;
+#[doc(hidden)]
+pub use gateway::ChunkJoiner;
 pub use grpc::{GrpcResponse, is_grpc};
 pub use quorate_backup::CLUSTER_VERSION;
 

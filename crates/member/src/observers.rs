@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quorate_base::{Disk, LogRetention, StateMachine};
+use quorate_kv::watch::Meter;
 use quorate_kv::{Applied, Command, Detail, EventBatch, Kv, Response};
 use tokio::sync::mpsc;
 
@@ -13,6 +14,7 @@ use crate::cluster::repair::Repairs;
 use crate::gate::auth::Authentication;
 use crate::gate::budget::Budget;
 use crate::gate::results::Results;
+use crate::gate::waiters::Waiters;
 use crate::keyspaces::etcd::hub::ChargedBatch;
 use crate::keyspaces::{consul, zookeeper};
 use crate::records::Records;
@@ -23,14 +25,17 @@ pub(crate) struct Observers {
     pub auth: Arc<Authentication>,
     pub budget: Arc<Budget>,
     pub results: Arc<Results>,
+    pub waiters: Arc<Waiters>,
     pub records: Records,
     pub recorder: Recorder,
     pub repairs: Arc<Repairs>,
     /// Present if the server keeps an archive.
     pub backup: Option<Arc<dyn Archiver>>,
     /// Every batch of events, for the watch hub. Applying must not wait for watchers, so the channel has no bound.
-    /// Instead, a batch that exceeds the budget loses its events, and watchers read them from history.
+    /// Instead, a batch loses its events while the hub is far behind, and watchers read them from the store.
     pub hub: mpsc::UnboundedSender<ChargedBatch>,
+    /// The events in that channel.
+    pub hub_backlog: Meter,
     pub consul: Arc<consul::Shared>,
     pub zookeeper: Arc<zookeeper::Shared>,
 }
@@ -53,6 +58,7 @@ impl Observer for Observers {
         }
         self.records.events.store_opened(kv);
         self.records.journal.attach(disk);
+        self.zookeeper.clone().follow_large_changes(kv);
         self.recorder.skip_to(kv.revision());
         Ok(())
     }
@@ -99,14 +105,15 @@ impl Observer for Observers {
     }
 
     fn keys_changed(&mut self, mut events: Arc<EventBatch>) {
-        self.consul.waiters.notify(&events);
-        self.consul.monitor.notify(&events);
-        if !self.budget.admits_new_events() {
+        self.waiters.notify(&events);
+        self.consul.notify(&events);
+        if self.hub_backlog.bytes() >= self.budget.event_capacity / 2 {
             events = Arc::new(events.as_gap());
         }
-        let charge = self.budget.events.charge(events.bytes());
+        let bytes = events.bytes();
+        let charges = [self.budget.events.charge(bytes), self.hub_backlog.charge(bytes)];
         // Fails only while the server stops.
-        let _ = self.hub.send((events, charge));
+        let _ = self.hub.send((events, charges));
     }
 
     fn batch_published(&mut self) {

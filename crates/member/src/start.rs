@@ -16,6 +16,7 @@ use crate::cluster::{self, auto_compaction, checkpoints, consistency, space};
 use crate::gate::auth::Authentication;
 use crate::gate::budget::{Budget, MemoryLimit};
 use crate::gate::results::Results;
+use crate::gate::waiters::Waiters;
 use crate::gate::{Gate, flow_control};
 use crate::keyspaces::consul::{self, checks};
 use crate::keyspaces::etcd::{self, hub};
@@ -65,8 +66,10 @@ impl Handles {
             Arc::new(consul::Shared::default()),
         );
         let results = Arc::new(Results::default());
+        let waiters = Arc::new(Waiters::default());
         let observers = Box::new(Observers {
             results: results.clone(),
+            waiters: waiters.clone(),
             auth: auth.clone(),
             budget: budget.clone(),
             records: records.clone(),
@@ -74,6 +77,7 @@ impl Handles {
             repairs: repairs.clone(),
             backup: options.archiver.clone(),
             hub: events,
+            hub_backlog: Default::default(),
             consul: consul.clone(),
             zookeeper: zookeeper.clone(),
         });
@@ -120,8 +124,9 @@ impl Handles {
             ..HubOptions::default()
         };
         let (hub, hub_task) = hub::connect(
-            Hub::new(budget.hub_options(hub_options), revision, compacted).with_meter(budget.events.clone()),
-            budget.clone(),
+            Hub::new(budget.hub_options(hub_options), revision, compacted)
+                .with_meter(budget.events.clone())
+                .with_pool(budget.event_capacity),
             handle.clone(),
             options.progress_interval,
             events_out,
@@ -158,7 +163,7 @@ impl Handles {
         let common = Common {
             options: Arc::new(options),
             member,
-            gate: Gate::new(store.clone(), lifecycle, auth, budget, results),
+            gate: Gate::new(store.clone(), lifecycle, auth, budget, results, waiters),
             records,
         };
         let etcd = etcd::Shared {

@@ -1,47 +1,51 @@
 //! The body of a watch as lines of JSON. Watchers share their events, but each has its own JSON. So a response is
-//! encoded only as fast as the transport writes it: in small pieces, or as a whole once there is memory for that.
+//! encoded in small pieces, only as fast as the transport writes them. The pieces of a line are one HTTP chunk.
 
-use std::convert::Infallible;
+use std::fmt::{self, Write};
+use std::io;
+use std::ops::Range;
 use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
+use quorate_kv::watch::{Format, Slice, WatchResponse};
+use quorate_kv::{Event, EventKind, KeyValue};
 use quorate_proto::json;
-use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
-use quorate_replica::budget::Reservation;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
+use super::ChunkJoiner;
 use super::body::only_error;
-use super::encoder::{append_base64, number};
-use crate::grpc::{Api, FramedResponse};
+use super::encoder::append_base64;
+use crate::grpc::FramedResponse;
 use crate::transfer::holding;
 
-/// A shorter line is never split, because some clients parse each HTTP chunk as one response.
-const MAX_WHOLE: usize = 256 << 10;
-/// The least and the most JSON of a version, besides its key and value.
-const MIN_OVERHEAD: usize = 32;
-const MAX_OVERHEAD: usize = 192;
 /// A longer line is sent in pieces of about this size.
 const PIECE: usize = 16 << 10;
-/// The most bytes that the transport may hold, unless they are one line.
+/// The most bytes that the transport may hold.
 const WINDOW: usize = 3 * PIECE;
-/// Keys and values are encoded in steps of this size. It is a multiple of 3, so only the last step is padded.
-const STEP: usize = 3 << 10;
+/// Other tasks get a turn whenever this many events have been measured.
+const MEASURED_AT_ONCE: usize = 1024;
+/// What follows the events of a line.
+const END: &[u8] = b"]}}\n";
+
+pub(super) static FORMAT: Format = Format(|event, range, out| encode(event, true, range, out));
+
+/// A frame, with the length of its line if it is the first of several.
+type Piece = io::Result<(Bytes, Option<usize>)>;
 
 /// A line for each response. No frame contains parts of two lines.
-pub(super) fn lines<S>(api: Api, responses: S) -> Body
+pub(super) fn lines<S>(responses: S, joiner: Option<ChunkJoiner>) -> Body
 where
     S: Stream<Item = Result<FramedResponse, Status>> + Send + Unpin + 'static,
 {
     let (sender, pieces) = mpsc::channel(16);
     let writer = Writer {
-        api,
         out: Vec::new(),
-        memory: None,
-        is_split: false,
+        length: None,
+        is_inside_line: false,
         window: Arc::new(Semaphore::new(WINDOW)),
         sender: sender.clone(),
     };
@@ -52,111 +56,117 @@ where
         }
     });
     // The reader of the body charges each frame to the budget.
-    Body::from_stream(ReceiverStream::new(pieces).map(|(piece, _memory)| Ok::<_, Infallible>(piece)))
-}
-
-/// The memory for the events of a response in one line, or `None` if that would certainly exceed [`MAX_WHOLE`].
-fn whole_size(response: &FramedResponse) -> Option<usize> {
-    let (mut bytes, mut versions) = (0, 0);
-    for kv in response
-        .event_messages()
-        .flat_map(|event| [event.kv, event.prev_kv])
-        .flatten()
-    {
-        bytes += (kv.key.len() + kv.value.len()) / 3 * 4;
-        versions += 1;
-        if bytes + versions * MIN_OVERHEAD > MAX_WHOLE {
-            return None;
+    Body::from_stream(ReceiverStream::new(pieces).then(move |piece: Piece| {
+        let joiner = joiner.clone();
+        async move {
+            let (bytes, length) = piece?;
+            if let Some((joiner, length)) = joiner.zip(length) {
+                joiner.join(length).await;
+            }
+            io::Result::Ok(bytes)
         }
-    }
-    Some(bytes + versions * MAX_OVERHEAD)
+    }))
 }
 
 /// Writes the same bytes as [`json::encode`].
 struct Writer {
-    api: Api,
     out: Vec<u8>,
-    memory: Option<Reservation>,
-    /// Whether the current line is sent in pieces.
-    is_split: bool,
+    /// The length of the current line, until its first piece is sent.
+    length: Option<usize>,
+    is_inside_line: bool,
     window: Arc<Semaphore>,
-    sender: mpsc::Sender<(Bytes, Option<Reservation>)>,
+    sender: mpsc::Sender<Piece>,
 }
 
 impl Writer {
     async fn run(mut self, mut responses: impl Stream<Item = Result<FramedResponse, Status>> + Unpin) {
-        while let Some(response) = responses.next().await {
-            match response {
-                Ok(response) => self.response(&response).await,
-                Err(status) => {
-                    self.out = only_error(&status).into();
-                    return self.flush().await;
+        let error = loop {
+            match responses.next().await {
+                Some(Ok(framed)) => match framed.response().events.slice() {
+                    Some(slice) => self.slice(&framed, slice).await,
+                    None => self.response(&framed).await,
+                },
+                end => break end.and_then(Result::err),
+            }
+        };
+        if self.is_inside_line {
+            // This aborts the response, so that it is not taken for complete.
+            let _ = self.sender.send(Err(io::ErrorKind::UnexpectedEof.into())).await;
+        } else if let Some(status) = error {
+            self.out = only_error(&status).into();
+            self.flush().await;
+        }
+    }
+
+    async fn response(&mut self, framed: &FramedResponse) {
+        let WatchResponse { events, prev_kv, .. } = framed.response();
+        if events.is_empty() {
+            self.head(framed);
+            self.out.extend_from_slice(b"}\n");
+            return self.flush().await;
+        }
+        let all = || -> Box<dyn Iterator<Item = &Arc<Event>> + Send> { Box::new(events.iter()) };
+        // Few events are one piece, so they need not be measured.
+        let (mut length, mut piece) = (None, usize::MAX / 2);
+        if events.bytes() > PIECE {
+            piece = PIECE;
+            for (n, event) in (1..).zip(all()) {
+                *length.get_or_insert(0) += encode(event, *prev_kv, 0..0, &mut self.out);
+                if n % MEASURED_AT_ONCE == 0 {
+                    tokio::task::yield_now().await;
                 }
             }
         }
+        self.begin(framed, length);
+        // The first event has no comma.
+        let mut from = 1;
+        for event in all() {
+            loop {
+                let end = from + piece.saturating_sub(self.out.len());
+                if encode(event, *prev_kv, from..end, &mut self.out) <= end {
+                    break;
+                }
+                self.flush().await;
+                from = end;
+            }
+            from = 0;
+        }
+        self.end().await;
     }
 
-    async fn response(&mut self, response: &FramedResponse) {
-        let size = whole_size(response);
-        self.is_split = size.is_none();
-        if let Some(bytes) = size.filter(|bytes| *bytes > PIECE) {
-            // A client gets more memory only when it has read the previous lines.
-            drop(self.window.acquire_many(WINDOW as u32).await);
-            self.memory = Some(self.api.budget().reserve_response(bytes).await);
+    async fn slice(&mut self, framed: &FramedResponse, slice: &Slice) {
+        let is_first = slice.offset == 0;
+        if is_first {
+            self.begin(framed, Some(slice.total));
         }
-        self.text(r#"{"result":"#);
-        self.out.extend(json::encode(&response.head()));
-        self.out.reserve(size.unwrap_or(0) + MAX_OVERHEAD);
+        for piece in slice.bytes[usize::from(is_first)..].chunks(PIECE) {
+            self.out.extend_from_slice(piece);
+            self.flush().await;
+        }
+        if slice.offset + slice.bytes.len() == slice.total {
+            self.end().await;
+        }
+    }
+
+    fn head(&mut self, framed: &FramedResponse) {
+        self.out.extend_from_slice(br#"{"result":"#);
+        self.out.extend(json::encode(&framed.head()));
+    }
+
+    /// Begins a line whose events have this length, with a comma before each.
+    fn begin(&mut self, framed: &FramedResponse, length: Option<usize>) {
+        self.head(framed);
         // The events are the last field, so they go before the closing brace.
         self.out.pop();
-        let mut has_events = false;
-        for event in response.event_messages() {
-            self.text(if has_events { "," } else { r#","events":["# });
-            self.event(event).await;
-            has_events = true;
-        }
-        self.text(if has_events { "]}}\n" } else { "}}\n" });
+        self.out.extend_from_slice(br#","events":["#);
+        self.length = length.map(|length| self.out.len() + length - 1 + END.len());
+        self.is_inside_line = true;
+    }
+
+    async fn end(&mut self) {
+        self.out.extend_from_slice(END);
+        self.is_inside_line = false;
         self.flush().await;
-    }
-
-    async fn event(&mut self, event: Event) {
-        self.text(match event.r#type() {
-            EventType::Put => r#"{"kv":"#,
-            EventType::Delete => r#"{"type":"DELETE","kv":"#,
-        });
-        self.key_value(event.kv.expect("an event has a key")).await;
-        if let Some(previous) = event.prev_kv {
-            self.text(r#","prev_kv":"#);
-            self.key_value(previous).await;
-        }
-        self.text("}");
-    }
-
-    async fn key_value(&mut self, kv: KeyValue) {
-        self.base64(r#"{"key":""#, &kv.key).await;
-        number("create_revision", kv.create_revision, &mut self.out);
-        number("mod_revision", kv.mod_revision, &mut self.out);
-        number("version", kv.version, &mut self.out);
-        if !kv.value.is_empty() {
-            self.base64(r#","value":""#, &kv.value).await;
-        }
-        number("lease", kv.lease, &mut self.out);
-        self.text("}");
-    }
-
-    async fn base64(&mut self, before: &str, bytes: &[u8]) {
-        self.text(before);
-        for step in bytes.chunks(STEP) {
-            append_base64(step, &mut self.out);
-            if self.is_split && self.out.len() >= PIECE {
-                self.flush().await;
-            }
-        }
-        self.text("\"");
-    }
-
-    fn text(&mut self, text: &str) {
-        self.out.extend_from_slice(text.as_bytes());
     }
 
     async fn flush(&mut self) {
@@ -169,7 +179,90 @@ impl Writer {
         // If the client is gone, this task is about to end.
         let _ = self
             .sender
-            .send((holding(piece.into(), permits), self.memory.take()))
+            .send(Ok((holding(piece.into(), permits), self.length.take())))
             .await;
+    }
+}
+
+/// Like a [`Format`], for a comma and the JSON of an event.
+fn encode(event: &Event, prev_kv: bool, range: Range<usize>, out: &mut Vec<u8>) -> usize {
+    let mut json = Excerpt {
+        range,
+        length: 0,
+        out,
+    };
+    json.text(match event.kind {
+        EventKind::Put => r#",{"kv":"#,
+        EventKind::Delete => r#",{"type":"DELETE","kv":"#,
+    });
+    json.key_value(&event.kv);
+    if let Some(previous) = event.prev_kv.as_ref().filter(|_| prev_kv) {
+        json.text(r#","prev_kv":"#);
+        json.key_value(previous);
+    }
+    json.text("}");
+    json.length
+}
+
+/// Measures a text, and writes only a range of it.
+struct Excerpt<'a> {
+    range: Range<usize>,
+    length: usize,
+    out: &'a mut Vec<u8>,
+}
+
+impl Excerpt<'_> {
+    /// Counts the next bytes, and returns which of them to write.
+    fn advance(&mut self, length: usize) -> Range<usize> {
+        let before = self.length;
+        self.length += length;
+        let within = |at: usize| at.saturating_sub(before).min(length);
+        within(self.range.start)..within(self.range.end)
+    }
+
+    fn text(&mut self, text: &str) {
+        let range = self.advance(text.len());
+        self.out.extend_from_slice(&text.as_bytes()[range]);
+    }
+
+    fn key_value(&mut self, kv: &KeyValue) {
+        self.base64(r#"{"key":""#, &kv.key);
+        self.number("create_revision", kv.create_revision);
+        self.number("mod_revision", kv.mod_revision);
+        self.number("version", kv.version);
+        if !kv.value.is_empty() {
+            self.base64(r#","value":""#, &kv.value);
+        }
+        self.number("lease", kv.lease);
+        self.text("}");
+    }
+
+    fn number(&mut self, name: &str, value: i64) {
+        if value != 0 {
+            write!(self, r#","{name}":"{value}""#).expect("an excerpt takes all text");
+        }
+    }
+
+    fn base64(&mut self, before: &str, bytes: &[u8]) {
+        self.text(before);
+        let range = self.advance(bytes.len().div_ceil(3) * 4);
+        if !range.is_empty() {
+            // Three bytes become four characters, and the range may cut these groups.
+            let start = self.out.len();
+            append_base64(
+                &bytes[range.start / 4 * 3..bytes.len().min(range.end.div_ceil(4) * 3)],
+                self.out,
+            );
+            self.out.drain(start..start + range.start % 4);
+            self.out.truncate(start + range.len());
+        }
+        self.text("\"");
+    }
+}
+
+impl Write for Excerpt<'_> {
+    fn write_str(&mut self, text: &str) -> fmt::Result {
+        self.text(text);
+        Ok(())
     }
 }

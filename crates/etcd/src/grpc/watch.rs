@@ -7,8 +7,12 @@ mod framing;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::task::{self, Poll, ready};
+use std::time::Duration;
 
+use futures_util::FutureExt;
+use prost::Message;
 use quorate_kv::convert;
+use quorate_kv::watch::Format;
 use quorate_proto::etcdserverpb as pb;
 use quorate_replica::{Caller, WatchControl, WatchStream};
 use tokio::sync::oneshot;
@@ -33,6 +37,14 @@ pub(crate) use framing::{FrameCache, FramedResponse};
 /// The service's only call.
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
+/// How long the response's headers wait for a first request.
+const FIRST_REQUEST: Duration = Duration::from_millis(10);
+
+/// Up to this many requests that have arrived together share one round trip to the leader.
+const MAX_BATCH: usize = 256;
+/// A batch ends earlier once it has this many bytes.
+const BATCH_BYTES: usize = 64 << 10;
+
 /// The Watch service as gRPC.
 #[derive(Clone)]
 pub(super) struct WatchService {
@@ -54,7 +66,10 @@ impl WatchService {
         let (mut parts, body) = request.into_parts();
         let caller = caller::from_metadata(&parts.headers, parts.extensions.remove());
         let requests = Streaming::new_request(ProstDecoder::default(), body, encoding, Some(self.limit));
-        let responses = self.api.open_watch(requests, caller).await?;
+        let responses = self
+            .api
+            .open_watch_as(Some(&framing::FORMAT), requests, caller)
+            .await?;
         let mut response = http::Response::new(Body::new(WatchBody::new(responses)));
         let kind = HeaderValue::from_static("application/grpc");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -109,15 +124,35 @@ impl Api {
     where
         R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
     {
-        let sink = FrameSink(self.shared.clone());
+        self.open_watch_as(None, requests, caller).await
+    }
+
+    /// Like [`open_watch`](Api::open_watch). With a format, large responses come in slices.
+    pub async fn open_watch_as<R>(
+        &self,
+        format: Option<&'static Format>,
+        mut requests: R,
+        caller: Caller,
+    ) -> Result<Responses, Status>
+    where
+        R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
+    {
+        let sink = FrameSink(self.shared.clone(), format);
         let (control, stream) = self.handles().etcd.watch(caller, sink).await.map_err(status)?;
         let (failed, request_error) = oneshot::channel();
+        let (begin, begun) = oneshot::channel::<()>();
         tokio::spawn(async move {
             tokio::select! {
-                () = forward(requests, &control, failed) => {}
+                forwarded = forward(&mut requests, &control, begin) => if let Err(status) = forwarded {
+                    // The request is malformed or the client is gone.
+                    let _ = failed.send(status);
+                    control.close().await;
+                },
                 () = control.dropped() => {}
             }
         });
+        // etcd sends the headers with the first response, so some clients take them to mean that their watcher exists.
+        let _ = begun.await;
         Ok(Responses {
             stream,
             request_error,
@@ -126,25 +161,53 @@ impl Api {
     }
 }
 
-async fn forward<R>(mut requests: R, control: &WatchControl, failed: oneshot::Sender<Status>)
+/// Drops `begin` when the first requests have been forwarded, or none has come in time.
+async fn forward<R>(requests: R, control: &WatchControl, begin: oneshot::Sender<()>) -> Result<(), Status>
+where
+    R: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin,
+{
+    let mut requests = requests.fuse();
+    if let Ok(Some(first)) = tokio::time::timeout(FIRST_REQUEST, requests.next()).await {
+        forward_batch(first, &mut requests, control).await?;
+    }
+    drop(begin);
+    while let Some(first) = requests.next().await {
+        forward_batch(first, &mut requests, control).await?;
+    }
+    Ok(())
+}
+
+/// Forwards a request, and those that have arrived with it.
+async fn forward_batch<R>(first: R::Item, requests: &mut R, control: &WatchControl) -> Result<(), Status>
 where
     R: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin,
 {
     use pb::watch_request::RequestUnion;
-    while let Some(request) = requests.next().await {
-        match request.map(|request| request.request_union) {
-            Ok(Some(RequestUnion::CreateRequest(create))) => control.create(convert::watch(create)).await,
-            Ok(Some(RequestUnion::CancelRequest(cancel))) => control.cancel(cancel.watch_id).await,
-            Ok(Some(RequestUnion::ProgressRequest(_))) => control.request_progress().await,
-            // etcd ignores a request that asks for nothing.
-            Ok(None) => {}
-            // The request is malformed or the client is gone.
-            Err(status) => {
-                let _ = failed.send(status);
-                return control.close().await;
+    let size = |request: &R::Item| request.as_ref().map_or(BATCH_BYTES, Message::encoded_len);
+    let (mut bytes, mut batch) = (size(&first), vec![first]);
+    while batch.len() < MAX_BATCH
+        && bytes < BATCH_BYTES
+        && let Some(Some(next)) = requests.next().now_or_never()
+    {
+        bytes += size(&next);
+        batch.push(next);
+    }
+    let mut has_caught_up = false;
+    for request in batch {
+        match request?.request_union {
+            Some(RequestUnion::CreateRequest(create)) => {
+                if create.start_revision == 0 && !std::mem::replace(&mut has_caught_up, true) {
+                    control.catch_up().await;
+                }
+                control.create_caught_up(convert::watch(create)).await;
             }
+            Some(RequestUnion::CancelRequest(cancel)) => control.cancel(cancel.watch_id).await,
+            Some(RequestUnion::ProgressRequest(_)) => control.request_progress().await,
+            // etcd ignores a request that asks for nothing.
+            None => {}
         }
     }
+    Ok(())
 }
 
 /// The responses of one watch stream. The last item is always an error: only the client ends a watch without.

@@ -9,9 +9,11 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use crate::error::Error;
+use crate::keyspace::Horizons;
 use crate::rules::range::{Reader, event};
-use crate::store::row::Changes;
-use crate::types::EventKind;
+use crate::store::chain::Place;
+use crate::store::row::{Change, Changes};
+use crate::types::{Event, EventKind};
 use crate::watch::{EventFilter, History, HistoryWanted, event_bytes};
 
 impl Reader<'_> {
@@ -37,7 +39,7 @@ impl Reader<'_> {
         let bounds = (Bound::Included((history.from, 0)), Bound::Unbounded);
         for row in self.layers.range::<Changes>(&bounds)? {
             let row = row?;
-            let (main, sub) = row.key;
+            let (main, _) = row.key;
             if current != Some(main) {
                 if current.is_some() && bytes >= wanted.max_bytes {
                     history.through = main - 1;
@@ -54,18 +56,7 @@ impl Reader<'_> {
             if !filter(kind, &change.key) {
                 continue;
             }
-            // As in etcd, a put that creates a key has no previous version, even if the same transaction
-            // deleted the key first.
-            let creates = change.put.as_ref().is_some_and(|version| version.create == main);
-            let before = if wanted.prev_kv
-                && main > history.compacted.max(self.horizons().of_key(&change.key))
-                && !creates
-            {
-                self.before(&change, main)?
-            } else {
-                None
-            };
-            let event = event(main, sub, change.key, change.put, before);
+            let event = self.past_event(row.key, change, wanted.prev_kv, &self.horizons())?;
             bytes += event_bytes(&event);
             history.events.push(Arc::new(event));
             if bytes - bytes_before > revision_bytes {
@@ -75,5 +66,24 @@ impl Reader<'_> {
             }
         }
         Ok(Some(history))
+    }
+
+    /// The event of a change. It has no previous version if that is compacted at `horizons`.
+    pub(crate) fn past_event(
+        &self,
+        (main, sub): Place,
+        change: Change,
+        prev_kv: bool,
+        horizons: &Horizons,
+    ) -> Result<Event, Error> {
+        // As in etcd, a put that creates a key has no previous version, even if the same transaction
+        // deleted the key first.
+        let creates = change.put.as_ref().is_some_and(|version| version.create == main);
+        let before = if prev_kv && main > horizons.etcd.max(horizons.of_key(&change.key)) && !creates {
+            self.before(&change, main)?
+        } else {
+            None
+        };
+        Ok(event(main, sub, change.key, change.put, before))
     }
 }

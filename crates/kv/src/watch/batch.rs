@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::{Epoch, Outline};
 use crate::keyspace::Horizons;
 use crate::types::{Event, KeyValue};
 
@@ -23,6 +24,10 @@ pub struct EventBatch {
     /// Through this the hub tells the store whether later batches need previous versions.
     pub(crate) wanted: Wanted,
     pub(crate) horizons: Horizons,
+    /// The epoch in which the batch began, if it has changes.
+    pub(crate) epoch: Option<Arc<Epoch>>,
+    /// The keys of a gap, unless the store was replaced.
+    pub(crate) outline: Option<Arc<Outline>>,
 }
 
 impl EventBatch {
@@ -37,6 +42,12 @@ impl EventBatch {
             gap: true,
             events: Vec::new(),
             wanted: self.wanted.clone(),
+            epoch: self.epoch.clone(),
+            outline: if self.gap {
+                self.outline.clone()
+            } else {
+                Some(Arc::new(Outline::of(&self.events)))
+            },
             ..*self
         }
     }
@@ -87,6 +98,16 @@ pub struct History {
     pub prev_kv: bool,
     /// The events of `from..=through`.
     pub events: Vec<Arc<Event>>,
+}
+
+/// A [`History`] that the hub can also deliver as spans.
+#[derive(Debug)]
+pub struct HistoryPart {
+    pub(crate) history: History,
+    /// It is one revision with too many events, which were not read.
+    pub(crate) is_oversized: bool,
+    pub(crate) horizons: Horizons,
+    pub(crate) epoch: Arc<Epoch>,
 }
 
 /// The approximate memory that an event takes.

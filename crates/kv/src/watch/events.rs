@@ -7,11 +7,12 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::batch::event_bytes;
+use super::cursor::{Slice, Span};
 use super::meter::{Charge, Meter};
 use crate::types::Event;
 
 /// The maximum number of revisions in a response, as in etcd.
-const MAX_REVISIONS: usize = 1000;
+pub(super) const MAX_REVISIONS: usize = 1000;
 
 /// The events of a response, in order. Clones share them.
 #[derive(Clone, Debug, Default)]
@@ -25,11 +26,14 @@ pub struct Events {
 }
 
 /// Events that were collected together and are encoded together.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Part {
     list: Vec<Arc<Event>>,
     encoded: OnceLock<Bytes>,
     charge: OnceLock<Arc<Charge>>,
+    /// Either of these stands for the events, and `list` is empty.
+    span: Option<Arc<Span>>,
+    slice: Option<Box<Slice>>,
 }
 
 /// Encoded events of at least this size keep their charge while a transport holds them.
@@ -47,12 +51,14 @@ impl AsRef<[u8]> for Charged {
     }
 }
 
+pub(super) fn charged(bytes: Bytes, charge: Arc<Charge>) -> Bytes {
+    Bytes::from_owner(Charged(bytes, charge))
+}
+
 impl Part {
     fn with_charge(&self, encoded: Bytes) -> Bytes {
         match self.charge.get() {
-            Some(charge) if encoded.len() >= CHARGED_FROM => {
-                Bytes::from_owner(Charged(encoded, charge.clone()))
-            }
+            Some(charge) if encoded.len() >= CHARGED_FROM => charged(encoded, charge.clone()),
             _ => encoded,
         }
     }
@@ -66,11 +72,51 @@ impl Events {
             revisions: by_revision(&list).count(),
             first: Some(Arc::new(Part {
                 list,
-                encoded: OnceLock::new(),
-                charge: OnceLock::new(),
+                ..Part::default()
             })),
             joined: Vec::new(),
         }
+    }
+
+    /// Events in the store, which count as `bytes` in their watcher's queue.
+    pub(super) fn of_span(span: Span, bytes: usize) -> Events {
+        let span = Some(Arc::new(span));
+        Events {
+            first: Some(Arc::new(Part {
+                span,
+                ..Part::default()
+            })),
+            joined: Vec::new(),
+            bytes,
+            // So they are never joined with others.
+            revisions: MAX_REVISIONS,
+        }
+    }
+
+    #[doc(hidden)]
+    pub fn of_slice(slice: Slice) -> Events {
+        let slice = Some(Box::new(slice));
+        Events {
+            first: Some(Arc::new(Part {
+                slice,
+                ..Part::default()
+            })),
+            ..Events::default()
+        }
+    }
+
+    /// Only a hub with a [pool](super::Hub::with_pool) returns spans.
+    #[doc(hidden)]
+    #[inline]
+    pub fn span(&self) -> Option<&Arc<Span>> {
+        self.first.as_ref()?.span.as_ref()
+    }
+
+    /// Only a cursor with a [format](super::Format) returns slices.
+    #[doc(hidden)]
+    #[inline]
+    pub fn slice(&self) -> Option<&Slice> {
+        self.first.as_ref()?.slice.as_deref()
     }
 
     fn parts(&self) -> impl DoubleEndedIterator<Item = &Arc<Part>> {
@@ -85,7 +131,10 @@ impl Events {
     /// The revision of the first event.
     #[inline]
     pub fn first_revision(&self) -> Option<i64> {
-        Some(self.first.as_ref()?.list.first()?.kv.mod_revision)
+        let first = self.first.as_ref()?.list.first();
+        first
+            .map(|event| event.kv.mod_revision)
+            .or_else(|| Some(self.span()?.places.start.0))
     }
 
     /// The number of events.

@@ -14,7 +14,7 @@ use crate::types::{Event, EventKind};
 /// The events that a watcher wants, and their form.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Filter {
-    scope: Scope,
+    pub(super) scope: Scope,
     pub(super) no_put: bool,
     pub(super) no_delete: bool,
     pub(super) prev_kv: bool,
@@ -111,6 +111,10 @@ impl Groups {
             self.by_filter.remove(&group.filter);
             self.want_prev_kv -= usize::from(group.filter.prev_kv);
         }
+    }
+
+    pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
+        self.groups.values()
     }
 
     /// Whether any watcher wants `prev_kv`.

@@ -1,13 +1,15 @@
 //! [`Hub`]: the watchers of a node, and the delivery of events to them.
 
 mod backlog;
+mod spans;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::batch::{EventBatch, History};
+use super::batch::{EventBatch, History, HistoryPart};
+use super::cursor::SharedOutline;
 use super::events::Piece;
 use super::groups::{Filter, Groups};
 use super::meter::Meter;
@@ -51,6 +53,10 @@ pub struct Hub {
     overrun: BTreeSet<StreamId>,
     sweep: Sweep,
     meter: Meter,
+    /// The memory for events. Without a limit, there are no spans.
+    pool: Option<usize>,
+    /// The last oversized revision in the history, with the horizons at which its outline is read.
+    oversized: Option<((i64, Horizons), SharedOutline)>,
 }
 
 /// The progress of a sweep through history. Watchers that miss events between `at` and `end` are served next.
@@ -124,6 +130,8 @@ impl Hub {
             overrun: BTreeSet::new(),
             sweep: Sweep::default(),
             meter: Meter::default(),
+            pool: None,
+            oversized: None,
         }
     }
 
@@ -287,7 +295,7 @@ impl Hub {
         );
         self.observe(&batch.horizons);
         if batch.gap {
-            self.fall_behind(batch.revision);
+            self.deliver_gap(batch);
         } else {
             self.deliver_to_synced(batch);
         }
@@ -324,8 +332,10 @@ impl Hub {
     fn deliver_to_synced(&mut self, batch: &EventBatch) {
         let events = batch.events.as_slice();
         let through = events.last().map_or(self.revision, |event| event.kv.mod_revision);
-        for (group, events) in self.groups.distribute(events, self.horizons.has_reserved_keys) {
-            let group = &self.groups[group];
+        // Watchers that keep up have a share that those which read history cannot fill.
+        let limit = self.pool.map(|pool| pool / 2 * 3);
+        for (id, events) in self.groups.distribute(events, self.horizons.has_reserved_keys) {
+            let group = &self.groups[id];
             let fragment = group.filter.fragment;
             let members: Vec<u64> = group.synced.iter().copied().collect();
             let first = events[0].kv.mod_revision;
@@ -339,22 +349,22 @@ impl Hub {
                 }
                 continue;
             }
-            let shared = self.pieces(events, fragment);
+            let shared = self.offer(id, self.pieces(events, fragment), batch.epoch.as_ref(), limit);
             for key in members {
                 let next = self.watchers[&key].next;
                 if next <= first {
-                    self.deliver(key, &shared, first, through);
+                    self.deliver(key, self.choose(key, &shared), first, through);
                     continue;
                 }
                 // The watcher starts after this batch or in the middle of it.
-                let events = shared.iter().flat_map(|piece| piece.events.iter());
+                let events = shared.pieces.iter().flat_map(|piece| piece.events.iter());
                 let own: Vec<Arc<Event>> = events
                     .filter(|event| event.kv.mod_revision >= next)
                     .cloned()
                     .collect();
                 if let Some(first) = own.first().map(|event| event.kv.mod_revision) {
-                    let own = self.pieces(own, fragment);
-                    self.deliver(key, &own, first, through);
+                    let own = self.offer(id, self.pieces(own, fragment), batch.epoch.as_ref(), limit);
+                    self.deliver(key, self.choose(key, &own), first, through);
                 }
             }
         }
@@ -453,7 +463,7 @@ impl Hub {
     pub fn portion(&mut self, portion: &Portion, reason: &'static str) -> usize {
         self.observe(&portion.horizons);
         if let Some(history) = &portion.history {
-            self.history_for(history, |group| portion.groups.contains(&group));
+            self.history_for(history, None, |group| portion.groups.contains(&group));
             return 0;
         }
         let readers = self
@@ -472,11 +482,16 @@ impl Hub {
 
     /// Delivers a part of history.
     pub fn history(&mut self, history: &History) {
-        self.history_for(history, |_| true);
+        self.history_for(history, None, |_| true);
     }
 
     /// Delivers a part of history to the groups for which it has all events.
-    fn history_for(&mut self, history: &History, is_complete_for: impl Fn(u64) -> bool) {
+    fn history_for(
+        &mut self,
+        history: &History,
+        part: Option<&HistoryPart>,
+        is_complete_for: impl Fn(u64) -> bool,
+    ) {
         self.compacted = self.compacted.max(history.compacted);
         self.cancel_compacted();
         let served: Vec<u64> = self
@@ -488,7 +503,7 @@ impl Hub {
             .collect();
         self.sweep.pass(history);
         // Watchers of one group that miss the same revisions share the responses.
-        let mut read: BTreeMap<(u64, i64), Vec<Piece>> = BTreeMap::new();
+        let mut read = BTreeMap::new();
         for key in served {
             let (first, range_end) = self.filter_of(&key).keys();
             let compacted = self.horizons.of_range(&first, &range_end);
@@ -502,14 +517,14 @@ impl Hub {
                 continue;
             }
             let (group, next) = (watcher.group, watcher.next);
-            let pieces = match read.remove(&(group, next)) {
-                Some(pieces) => pieces,
-                None => self.read(history, group, next),
-            };
+            let offer = read.entry((group, next)).or_insert_with(|| match part {
+                Some(part) => self.offer_history(part, group, next),
+                None => self.offer(group, self.read(history, group, next), None, None),
+            });
+            let pieces = self.choose(key, offer);
             if !pieces.is_empty() {
-                self.enqueue(key, &pieces, history.through);
+                self.enqueue(key, pieces, history.through);
             }
-            read.insert((group, next), pieces);
             self.advance(key, history.through + 1);
         }
         self.answer_waiting();

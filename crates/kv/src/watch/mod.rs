@@ -5,25 +5,49 @@
 //! queue or stream is full. It then catches up from history ([`Hub::wants_history`], [`Hub::history`]). So no
 //! event is lost, and the memory of each stream is bounded. The hub reads no clock: the caller says when
 //! progress notifications are due.
+//!
+//! A member's hub leaves events in the store if there are too many, or if memory is short. Their stream reads them
+//! with a `cursor` as its client takes them.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 
 mod batch;
+mod cursor;
+mod epoch;
 mod events;
 mod groups;
 mod hub;
 mod matcher;
 mod meter;
+mod outline;
 mod oversized;
 mod stream;
 
 pub use batch::{EventBatch, History};
 pub(crate) use batch::{Wanted, event_bytes};
+pub(crate) use epoch::{Epoch, Epochs};
 pub use events::Events;
 pub use hub::{Backlog, Hub};
 pub use meter::{Charge, Meter};
+pub(crate) use outline::Outline;
 pub(crate) use oversized::EventFilter;
 pub use oversized::{Laggards, Portion};
+#[doc(hidden)]
+pub use {
+    batch::HistoryPart,
+    cursor::{Cursor, Format, Slice, Span},
+    epoch::EventView,
+};
+
+/// The bytes of events that a stream's queue may have in memory, whatever other streams hold.
+#[doc(hidden)]
+pub const MIN_WINDOW: usize = 16 << 10;
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
 
 /// One client's watch stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

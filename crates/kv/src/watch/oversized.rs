@@ -1,5 +1,5 @@
 //! Delivers a revision whose events do not fit in memory at once, such as the deletion of a large range. It is read
-//! for some groups of watchers at a time, with only the events that they want.
+//! for some groups of watchers at a time, with only the events that they want. This is released API; a member uses spans.
 
 use std::collections::BTreeSet;
 

@@ -13,6 +13,8 @@ pub(super) struct Stream {
     queue: VecDeque<Queued>,
     /// The number of responses taken so far. That is also the number of the first one in the queue.
     taken: u64,
+    /// The watcher of the response that was taken last.
+    pub(super) last_watcher: u64,
     /// The number of the response that got events last.
     latest: u64,
     /// Responses before this number get no more events. A progress response follows them, and its revision
@@ -41,7 +43,11 @@ impl Stream {
         let latest = self.latest.checked_sub(self.taken);
         let latest = latest.and_then(|at| self.queue.get(usize::try_from(at).ok()?));
         let shared = latest.is_some_and(|latest| latest.response.events.ends_with(events));
-        if shared { 0 } else { events.bytes() }
+        if shared || events.span().is_some() {
+            0
+        } else {
+            events.bytes()
+        }
     }
 
     /// Queues a response for a watcher, with `bytes` of events. Returns the response's number.
@@ -104,7 +110,15 @@ impl Stream {
         let queued = self.queue.pop_front()?;
         self.queued -= queued.added_memory;
         self.taken += 1;
+        self.last_watcher = queued.watcher;
         Some(queued)
+    }
+
+    /// Removes responses. The others get new numbers, so no more events join them.
+    pub(super) fn retain(&mut self, keep: impl Fn(&Queued) -> bool) {
+        self.taken += self.queue.len() as u64;
+        self.queue.retain(keep);
+        self.queued = self.queue.iter().map(|queued| queued.added_memory).sum();
     }
 }
 

@@ -3,3 +3,4 @@
 
 mod directed;
 mod random;
+mod spans;

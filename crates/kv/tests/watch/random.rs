@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use crate::support::strategy;
+use crate::support::{jobs, strategy};
 use bytes::Bytes;
 use proptest::prelude::*;
 use quorate_base::{LogId, StateMachine};
@@ -18,6 +18,8 @@ use quorate_testkit::store::covers;
 enum Step {
     Command(Command),
     Publish,
+    /// Flush, and remove compacted rows.
+    Flush,
     Create(usize, WatchRequest),
     Cancel(usize, i64),
     /// Take up to this many responses from a stream.
@@ -67,6 +69,7 @@ fn step() -> impl Strategy<Value = Step> {
     prop_oneof![
         20 => write().prop_map(Step::Command),
         10 => Just(Step::Publish),
+        2 => Just(Step::Flush),
         6 => (stream(), watch_request()).prop_map(|(stream, request)| Step::Create(stream, request)),
         1 => (stream(), 0i64..4).prop_map(|(stream, id)| Step::Cancel(stream, id)),
         6 => (stream(), 1usize..6).prop_map(|(stream, n)| Step::Take(stream, n)),
@@ -91,6 +94,7 @@ struct Client {
 struct World {
     kv: Kv,
     hub: Hub,
+    has_pool: bool,
     applied: u64,
     /// All events so far.
     events: Vec<Event>,
@@ -117,7 +121,7 @@ struct Seen {
 }
 
 impl World {
-    fn new(fragment_bytes: usize) -> World {
+    fn new(fragment_bytes: usize, pool: Option<usize>) -> World {
         let open = |event_bytes| {
             let options = Options {
                 event_bytes,
@@ -133,10 +137,14 @@ impl World {
             history_bytes: 500,
         };
         let mut hub = Hub::new(options, kv.revision(), kv.compacted_revision());
+        if let Some(bytes) = pool {
+            hub = hub.with_pool(bytes);
+        }
         let streams: Vec<StreamId> = (0..3).map(|_| hub.open()).collect();
         World {
             kv,
             hub,
+            has_pool: pool.is_some(),
             applied: 0,
             events: Vec::new(),
             asked: vec![Vec::new(); 3],
@@ -172,6 +180,7 @@ impl World {
         match step {
             Step::Command(command) => self.command(command),
             Step::Publish => self.publish(),
+            Step::Flush => jobs(&mut self.kv, true),
             Step::Create(stream, request) => self.create(*stream, request),
             Step::Cancel(stream, id) => self.hub.cancel(self.streams[*stream], *id),
             Step::Take(stream, n) => {
@@ -180,21 +189,31 @@ impl World {
                 }
             }
             Step::History(meanwhile, create) => {
-                if let Some(wanted) = self.hub.wants_history() {
-                    let history = self
-                        .kv
-                        .history(wanted.from, wanted.max_bytes, wanted.prev_kv)
-                        .unwrap();
+                if let Some(deliver) = self.read_history() {
                     meanwhile.iter().for_each(|command| self.command(command));
                     if let Some((stream, request)) = create {
                         self.create(*stream, request);
                     }
-                    self.hub.history(&history);
+                    deliver(&mut self.hub);
                 }
             }
             Step::RequestProgress(stream) => self.hub.request_progress(self.streams[*stream]),
             Step::NotifyProgress(stream) => self.hub.notify_progress(self.streams[*stream]),
         }
+    }
+
+    /// Reads the history that the hub wants. The result delivers it.
+    fn read_history(&self) -> Option<impl FnOnce(&mut Hub) + use<>> {
+        let wanted = self.hub.wants_history()?;
+        let history = self
+            .kv
+            .history(wanted.from, wanted.max_bytes, wanted.prev_kv)
+            .unwrap();
+        let part = self.has_pool.then(|| self.kv.history_part(wanted, 200).unwrap());
+        Some(move |hub: &mut Hub| match part {
+            Some(part) => hub.catch_up(&part),
+            None => hub.history(&history),
+        })
     }
 
     fn create(&mut self, stream: usize, request: &WatchRequest) {
@@ -205,9 +224,16 @@ impl World {
     }
 
     fn take(&mut self, stream: usize) -> bool {
-        let Some(response) = self.hub.next(self.streams[stream]) else {
+        let Some(responses) = super::spans::take(&self.kv, &mut self.hub, self.streams[stream], 70) else {
             return false;
         };
+        responses
+            .into_iter()
+            .for_each(|response| self.receive(stream, response));
+        true
+    }
+
+    fn receive(&mut self, stream: usize, response: WatchResponse) {
         if response.created {
             let (request, from) = self.asked[stream].remove(0);
             self.created(stream, request, from, &response);
@@ -233,7 +259,6 @@ impl World {
         } else {
             self.delivered(stream, &response);
         }
-        true
     }
 
     fn created(&mut self, stream: usize, request: WatchRequest, from: i64, response: &WatchResponse) {
@@ -371,12 +396,8 @@ impl World {
                     moved = true;
                 }
             }
-            if let Some(wanted) = self.hub.wants_history() {
-                let history = self
-                    .kv
-                    .history(wanted.from, wanted.max_bytes, wanted.prev_kv)
-                    .unwrap();
-                self.hub.history(&history);
+            if let Some(deliver) = self.read_history() {
+                deliver(&mut self.hub);
                 moved = true;
             }
             if !moved {
@@ -387,9 +408,9 @@ impl World {
     }
 }
 
-fn run(steps: &[Step]) -> Seen {
+fn run(steps: &[Step], pool: Option<usize>) -> Seen {
     // The smaller limit splits revisions. The larger one lets some responses be joined.
-    let mut world = World::new(if steps.len().is_multiple_of(2) { 200 } else { 600 });
+    let mut world = World::new(if steps.len().is_multiple_of(2) { 200 } else { 600 }, pool);
     for step in steps {
         world.step(step);
     }
@@ -417,7 +438,9 @@ fn every_watcher_gets_exactly_its_events() {
     let strategy = proptest::collection::vec(step(), 20..120);
     TestRunner::new(config)
         .run(&strategy, |steps| {
-            run(&steps);
+            for pool in [None, Some(0), Some(1_000)] {
+                run(&steps, pool);
+            }
             Ok(())
         })
         .unwrap();
@@ -429,7 +452,7 @@ fn every_watcher_gets_exactly_its_events() {
     let mut total = Seen::default();
     let mut runner = TestRunner::deterministic();
     for _ in 0..500 {
-        let seen = run(&strategy.new_tree(&mut runner).unwrap().current());
+        let seen = run(&strategy.new_tree(&mut runner).unwrap().current(), None);
         total.events += seen.events;
         total.fragments += seen.fragments;
         total.joined += seen.joined;

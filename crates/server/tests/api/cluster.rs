@@ -332,6 +332,24 @@ async fn a_watch_that_insists_on_a_leader_waits_for_the_first_one() {
 }
 
 #[tokio::test]
+async fn a_new_watcher_begins_between_the_writes_before_and_after_its_call() {
+    let three = Three::start_with_delay(Duration::from_millis(50)).await;
+    let leader = three.leader();
+    let mut kv = Kv::new(three.channels[leader].clone());
+    let mut follower = Watch::new(three.channels[(leader + 1) % 3].clone());
+    for _ in 0..3 {
+        ok(kv.put(put("a", "before"))).await;
+        let mut watch = ok(follower.watch(tokio_stream::iter([watch_on("a")]))).await;
+        assert!(next(&mut watch).await.created);
+        ok(kv.put(put("a", "after"))).await;
+        assert_eq!(
+            next(&mut watch).await.events[0].kv.as_ref().expect("a key").value,
+            "after"
+        );
+    }
+}
+
+#[tokio::test]
 async fn without_a_majority_requests_fail_with_no_leader() {
     let mut three = Three::start().await;
     let last = three.channels[2].clone();
@@ -356,6 +374,8 @@ async fn without_a_majority_requests_fail_with_no_leader() {
     assert_eq!(refused(in_time(watch.message()).await), no_leader);
     assert_eq!(refused(in_time(renewed.message()).await), no_leader);
     drop(renew);
+    let mut watch = ok(Watch::new(last.clone()).watch(tokio_stream::iter([watch_on("a")]))).await;
+    assert!(next(&mut watch).await.created, "other watchers need no leader");
     let local = serializable(get("a"));
     assert_eq!(ok(kv.range(local)).await.kvs[0].value, "1");
     let (code, said) = refused(kv.put(put("a", "2")).await);

@@ -58,7 +58,7 @@ fn kv(one: &One) -> Kv {
 }
 
 /// A connection on which the server can send little that the client does not read.
-async fn narrow(address: SocketAddr) -> Channel {
+pub async fn narrow(address: SocketAddr) -> Channel {
     let endpoint = Channel::from_shared(format!("http://{address}")).expect("an address");
     endpoint
         .initial_stream_window_size(16 << 10)
@@ -514,41 +514,6 @@ async fn a_slow_watcher_gets_every_event_from_a_bounded_queue() {
         );
     }
     assert!(versions.into_iter().eq(1..=150));
-}
-
-#[tokio::test]
-async fn a_revision_that_is_too_large_cancels_only_the_watchers_that_want_all_of_it() {
-    let one = start(NEVER).await;
-    fill(&one, 60, 200_000).await;
-    let mut streams = Vec::new();
-    for (range_end, prev_kv) in [("b", true), ("b", false), ("a00015", true)] {
-        let create = pb::WatchCreateRequest {
-            key: "a".into(),
-            range_end: range_end.into(),
-            prev_kv,
-            ..Default::default()
-        };
-        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
-        let requests =
-            tokio_stream::iter([pb::WatchRequest { request_union }]).chain(tokio_stream::pending());
-        let mut stream = ok(one.watch().watch(requests)).await;
-        assert!(next(&mut stream).await.created);
-        streams.push(stream);
-    }
-    let delete = pb::DeleteRangeRequest {
-        range_end: "b".into(),
-        ..deletion("a")
-    };
-    let revision = ok(one.kv().delete_range(delete)).await.header.unwrap().revision;
-
-    let canceled = next(&mut streams[0]).await;
-    assert!(canceled.canceled && canceled.cancel_reason.contains("--memory-limit"));
-    assert_eq!(canceled.compact_revision, revision + 1);
-    assert_eq!(next(&mut streams[1]).await.events.len(), 60);
-    let some = next(&mut streams[2]).await.events;
-    assert!(some.len() == 15 && some.iter().all(|event| event.prev_kv.is_some()));
-    ok(one.kv().put(put("a", "later"))).await;
-    assert_eq!(next(&mut streams[1]).await.events.len(), 1);
 }
 
 #[tokio::test]

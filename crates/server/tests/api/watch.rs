@@ -1,5 +1,7 @@
 //! The Watch service: one stream, several watchers, from now or from the past, and every way to end.
 
+mod large;
+
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;

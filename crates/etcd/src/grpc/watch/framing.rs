@@ -7,9 +7,9 @@ use std::sync::{Arc, PoisonError};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
-use quorate_kv::watch::WatchResponse;
+use quorate_kv::watch::{Format, WatchResponse};
 use quorate_kv::{AuthError, Event, convert};
-use quorate_proto::{etcdserverpb as pb, mvccpb};
+use quorate_proto::etcdserverpb as pb;
 use quorate_replica::WatchSink;
 use tonic::Status;
 
@@ -30,7 +30,21 @@ const MAX_INLINE_EVENTS: usize = 2 << 20;
 /// each batch applied since its last turn. All streams get much the same responses.
 const CACHED_FRAMES: usize = 8;
 
-/// One response to one watcher.
+pub(super) static FORMAT: Format = Format(|event, range, out| {
+    let event = convert::event(event, true);
+    let length = prost::encoding::message::encoded_len(EVENTS, &event);
+    let range = range.start..range.end.min(length);
+    if range.len() == length {
+        prost::encoding::message::encode(EVENTS, &event, out);
+    } else if !range.is_empty() {
+        let mut whole = Vec::with_capacity(length);
+        prost::encoding::message::encode(EVENTS, &event, &mut whole);
+        out.extend_from_slice(&whole[range]);
+    }
+    length
+});
+
+/// One response to one watcher, or a slice of one.
 #[derive(Clone, Debug)]
 pub(crate) struct FramedResponse {
     header: pb::ResponseHeader,
@@ -68,7 +82,7 @@ impl FrameCache {
 }
 
 /// Frames the responses of one stream.
-pub(super) struct FrameSink(pub Arc<Shared>);
+pub(super) struct FrameSink(pub Arc<Shared>, pub Option<&'static Format>);
 
 impl WatchSink for FrameSink {
     type Message = FramedResponse;
@@ -84,6 +98,10 @@ impl WatchSink for FrameSink {
         let mut frames = self.0.frames.lock().unwrap_or_else(PoisonError::into_inner);
         frames.add_frame(&mut framed);
         framed
+    }
+
+    fn format(&self) -> Option<&'static Format> {
+        self.1
     }
 
     /// etcd's texts.
@@ -130,16 +148,19 @@ impl FramedResponse {
 
     /// The message.
     pub fn into_message(self) -> pb::WatchResponse {
+        let WatchResponse { events, prev_kv, .. } = &self.response;
+        assert!(events.slice().is_none(), "the stream has no format");
         pb::WatchResponse {
-            events: self.event_messages().collect(),
+            events: events
+                .iter()
+                .map(|event| convert::event(event, *prev_kv))
+                .collect(),
             ..self.head()
         }
     }
 
-    /// The events of the message.
-    pub fn event_messages(&self) -> Box<dyn Iterator<Item = mvccpb::Event> + Send + '_> {
-        let WatchResponse { events, prev_kv, .. } = &self.response;
-        Box::new(events.iter().map(|event| convert::event(event, *prev_kv)))
+    pub fn response(&self) -> &WatchResponse {
+        &self.response
     }
 
     /// The message without its events.
@@ -171,15 +192,27 @@ impl FramedResponse {
             out.put(frame.clone());
             return Ok(());
         }
+        if let Some(slice) = self.response.events.slice() {
+            if slice.offset == 0 {
+                self.write_head(slice.total, out)?;
+            }
+            out.put(slice.bytes.clone());
+        } else {
+            self.write_head(self.events().map(|part| part.len()).sum(), out)?;
+            self.events().for_each(|part| out.put(part));
+        }
+        Ok(())
+    }
+
+    fn write_head(&self, events_length: usize, out: &mut Output) -> Result<(), Status> {
         let head = self.head();
-        let length = head.encoded_len() + self.events().map(|part| part.len()).sum::<usize>();
+        let length = head.encoded_len() + events_length;
         let length = u32::try_from(length)
             .map_err(|_| Status::resource_exhausted(format!("grpc: message too large ({length} bytes)")))?;
         // Not compressed.
         out.last.put_u8(0);
         out.last.put_u32(length);
         head.encode_raw(&mut out.last);
-        self.events().for_each(|part| out.put(part));
         Ok(())
     }
 }

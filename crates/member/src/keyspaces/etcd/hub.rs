@@ -3,7 +3,8 @@
 //! for a watcher. The hub in `quorate-kv` decides which watcher gets which event.
 //!
 //! Memory is bounded. A stream's queue holds a few responses; when it is full, the task adds nothing until
-//! the client has taken one. A watcher whose queue in the hub is full reads history instead.
+//! the client has taken one. A watcher whose queue in the hub is full reads history instead. Events that do
+//! not fit in memory stay in the store, and their stream reads them itself, so this task never waits for memory.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -14,17 +15,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::Handle;
-use quorate_kv::keyspace::Horizons;
-use quorate_kv::watch::{Charge, Hub, Portion, StreamId, WatchRequest, WatchResponse};
-use quorate_kv::{Access, Auth, AuthError, EventBatch, History, Requester};
+use quorate_kv::watch::{Charge, HistoryPart, Hub, MIN_WINDOW, StreamId, WatchRequest, WatchResponse};
+use quorate_kv::{Access, Auth, AuthError, EventBatch, Requester};
 use quorate_marks::reached;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::Error;
 use crate::gate::auth::WatchOwner;
-use crate::gate::budget::Budget;
-use crate::store::blocking_read;
+use crate::gate::budget::Claim;
 use crate::store::machine::KvMachine;
 use progress::ProgressTimers;
 use survey::{Survey, Surveyed};
@@ -42,20 +41,23 @@ const MAX_BATCHES: usize = 128;
 /// The pause before history that could not be read is read again.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// The pause between two checks whether there is memory for history again.
-const MEMORY_POLL: Duration = Duration::from_millis(20);
+/// A larger revision is not read on the node's thread, where it would delay commands.
+const MAX_REVISION_BYTES: usize = 4 << 20;
 
 /// Without streams, events are taken at most this often. A request takes them at once.
 const UNWATCHED_PAUSE: Duration = Duration::from_millis(50);
 
-/// A batch of events that counts against the budget until the hub has seen it.
-pub(crate) type ChargedBatch = (Arc<EventBatch>, Charge);
+/// A batch of events that counts against the budget and the hub's backlog until the hub has seen it.
+pub(crate) type ChargedBatch = (Arc<EventBatch>, [Charge; 2]);
 
 /// The hub's end of a stream: a [`WatchSink`](crate::WatchSink) and its queue, whatever the sink produces.
 pub(crate) trait Outlet: Send {
     /// Queues the responses that `next` returns, as far as there is room. Returns `false` if the stream has been
     /// dropped.
-    fn fill(&mut self, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool;
+    fn fill(&mut self, id: StreamId, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool;
+
+    /// After a span, [`fill`](Outlet::fill) takes no responses until this is called.
+    fn resume(&mut self);
 
     fn cancel_reason(&self, error: AuthError) -> &'static str;
 
@@ -74,11 +76,14 @@ pub(crate) enum HubRequest {
     Open {
         out: Box<dyn Outlet>,
         address: Option<IpAddr>,
+        claim: Claim,
         reply: oneshot::Sender<StreamId>,
     },
     Create(StreamId, WatchRequest, WatchOwner),
     Cancel(StreamId, i64),
     Progress(StreamId),
+    /// The stream has sent its span, or the part before this compacted revision.
+    Resume(StreamId, Option<i64>),
     End(StreamId, Option<Error>),
     Survey(Box<Survey>, oneshot::Sender<Surveyed>),
 }
@@ -118,26 +123,16 @@ struct OpenStream {
     /// The user for whom the last watcher was created.
     owner: Option<String>,
     address: Option<IpAddr>,
+    /// The memory of its queues, on its client's account.
+    claim: Claim,
     out: Box<dyn Outlet>,
 }
 
-/// Why a watcher is canceled that wants more of one revision than fits in memory.
-const TOO_LARGE: &str = "etcdserver: the events of one revision need more memory than --memory-limit allows";
-
-/// The result of a read for watchers that lag.
-enum Read {
-    History(History, Horizons),
-    /// This revision is too large to read for all watchers at once.
-    Oversized(i64),
-    Portion(Portion),
-}
-
-type HistoryRead = Pin<Box<dyn Future<Output = Result<Read, Error>> + Send>>;
+type HistoryRead = Pin<Box<dyn Future<Output = Result<HistoryPart, Error>> + Send>>;
 
 /// The task's state.
 pub(crate) struct HubTask {
     hub: Hub,
-    budget: Arc<Budget>,
     streams: BTreeMap<StreamId, OpenStream>,
     history_read: Option<HistoryRead>,
     handle: Handle<KvMachine>,
@@ -155,7 +150,6 @@ pub(crate) struct HubTask {
 /// opened at the hub's revisions.
 pub(crate) fn connect(
     hub: Hub,
-    budget: Arc<Budget>,
     handle: Handle<KvMachine>,
     progress: Duration,
     events: mpsc::UnboundedReceiver<ChargedBatch>,
@@ -166,7 +160,6 @@ pub(crate) fn connect(
     let (stream_count, watchers) = (Arc::new(AtomicUsize::new(0)), Arc::default());
     let task = HubTask {
         hub,
-        budget,
         streams: BTreeMap::new(),
         history_read: None,
         handle,
@@ -266,10 +259,23 @@ impl HubTask {
 
     fn on_request(&mut self, request: HubRequest) {
         match request {
-            HubRequest::Open { out, address, reply } => {
+            HubRequest::Open {
+                out,
+                address,
+                claim,
+                reply,
+            } => {
                 let id = self.hub.open();
                 let owner = None;
-                self.streams.insert(id, OpenStream { owner, address, out });
+                self.streams.insert(
+                    id,
+                    OpenStream {
+                        owner,
+                        address,
+                        claim,
+                        out,
+                    },
+                );
                 self.progress.schedule(id, Instant::now());
                 self.stream_count.store(self.streams.len(), Relaxed);
                 if reply.send(id).is_err() {
@@ -284,6 +290,15 @@ impl HubTask {
             }
             HubRequest::Progress(stream) if self.streams.contains_key(&stream) => {
                 self.hub.request_progress(stream)
+            }
+            HubRequest::Resume(stream, compacted_from) => {
+                if let Some(revision) = compacted_from {
+                    self.hub.rewind(stream, revision);
+                }
+                if let Some(open) = self.streams.get_mut(&stream) {
+                    open.out.resume();
+                }
+                self.deliver(stream);
             }
             HubRequest::End(stream, error) => self.end(stream, error),
             // The caller may have given up.
@@ -359,9 +374,23 @@ impl HubTask {
         let Some(open) = self.streams.get_mut(&stream) else {
             return;
         };
-        if !open.out.fill(&mut || self.hub.next(stream)) {
-            self.close(stream);
+        let mut is_drained = false;
+        let mut next = || {
+            let response = self.hub.next(stream);
+            is_drained = response.is_none();
+            response
+        };
+        if !open.out.fill(stream, &mut next) {
+            return self.close(stream);
         }
+        // The stream does not report when it has sent less than this.
+        let unread = Some(open.out.unread_bytes()).filter(|bytes| *bytes >= MIN_WINDOW);
+        let queued = if is_drained {
+            0
+        } else {
+            self.hub.queued_bytes(stream)
+        };
+        open.claim.set(queued + unread.unwrap_or(0));
     }
 
     /// Starts to read history if a watcher wants it and no read is running.
@@ -373,49 +402,25 @@ impl HubTask {
 
     fn read_history_after(&mut self, pause: Duration) {
         self.history_read = self.hub.wants_history().map(|wanted| {
-            let (handle, budget) = (self.handle.clone(), self.budget.clone());
+            let handle = self.handle.clone();
+            let revision_bytes = self.hub.max_delivery().min(MAX_REVISION_BYTES);
             let history_read: HistoryRead = Box::pin(async move {
                 if !pause.is_zero() {
                     tokio::time::sleep(pause).await;
                 }
-                while budget.events_are_full() {
-                    tokio::time::sleep(MEMORY_POLL).await;
-                }
-                // A larger revision is read on another thread, so that it does not delay commands.
-                let revision_bytes = budget.event_capacity.min(4 * wanted.max_bytes);
-                let read = handle.local(move |machine| {
-                    let kv = machine.kv();
-                    let oversized = Read::Oversized(wanted.from.max(kv.compacted_revision()));
-                    Ok(kv
-                        .history_within(wanted, revision_bytes)?
-                        .map_or(oversized, |history| Read::History(history, kv.horizons())))
-                });
-                read.await?
+                let read = handle.local(move |machine| machine.kv().history_part(wanted, revision_bytes));
+                Ok(read.await??)
             });
             history_read
         });
     }
 
-    fn read_portion(&self, revision: i64) -> HistoryRead {
-        let (handle, laggards) = (self.handle.clone(), self.hub.laggards(revision));
-        let max_bytes = self.budget.event_capacity;
-        Box::pin(async move {
-            let view = handle.local(|machine| machine.kv().read_view()).await?;
-            blocking_read(move || view.portion(laggards, max_bytes).map(Read::Portion)).await
-        })
-    }
-
-    fn on_history(&mut self, read: Result<Read, Error>) {
+    fn on_history(&mut self, read: Result<HistoryPart, Error>) {
         reached!("member.watch.history_read");
         self.history_read = None;
         self.check_owners();
         match read {
-            Ok(Read::History(history, horizons)) => {
-                self.hub.observe(&horizons);
-                self.hub.history(&history);
-            }
-            Ok(Read::Oversized(revision)) => self.history_read = Some(self.read_portion(revision)),
-            Ok(Read::Portion(portion)) => self.budget.count_refusals(self.hub.portion(&portion, TOO_LARGE)),
+            Ok(part) => self.hub.catch_up(&part),
             // The node is busy, restores a snapshot or stops.
             Err(Error::NotExecuted(_)) => self.read_history_after(RETRY),
             Err(error) => {
@@ -427,7 +432,7 @@ impl HubTask {
 }
 
 /// The result of the running read. Never completes if none is running.
-async fn finished(history_read: &mut Option<HistoryRead>) -> Result<Read, Error> {
+async fn finished(history_read: &mut Option<HistoryRead>) -> Result<HistoryPart, Error> {
     match history_read {
         Some(history_read) => history_read.await,
         None => std::future::pending().await,

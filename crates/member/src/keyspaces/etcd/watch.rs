@@ -2,23 +2,31 @@
 //! hub passes their events to the stream's [`WatchSink`], and the [`WatchStream`] yields what the sink made of
 //! them.
 
+mod reader;
+
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use futures_util::Stream;
+use quorate::Reason;
 use quorate_kv::AuthError;
-use quorate_kv::watch::{StreamId, WatchRequest, WatchResponse};
+use quorate_kv::watch::{Cursor, Format, MIN_WINDOW, StreamId, WatchRequest, WatchResponse};
 use quorate_marks::reached;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::hub::queue::{self, queue};
 use super::hub::{HubRequest, Outlet, Signal};
 use crate::limits::Limits;
 use crate::records::activity::{Activity, Client};
-use crate::{Caller, Credentials, Error, Etcd};
+use crate::{Caller, Error, Etcd};
+use reader::Sender;
+
+/// The pause before a new watcher asks the leader again.
+const RETRY: Duration = Duration::from_millis(50);
 
 /// Turns the events of one stream into the messages of a protocol.
 ///
@@ -33,6 +41,12 @@ pub trait WatchSink: Send + 'static {
 
     /// The `cancel_reason` of a watcher that is refused or cancelled because its user may not read the keys.
     fn cancel_reason(&self, error: AuthError) -> &'static str;
+
+    /// With a format, the sink gets large responses in encoded slices. Otherwise they are built in memory.
+    #[doc(hidden)]
+    fn format(&self) -> Option<&'static Format> {
+        None
+    }
 }
 
 /// A sink that passes responses on as they are.
@@ -76,30 +90,38 @@ impl Etcd {
         let (out, responses) = queue(limits.watch_queue);
         let ending = Ending::default();
         let queued_bytes = Arc::new(AtomicUsize::new(0));
+        let caller = Arc::new(caller);
         let out = Box::new(SinkOutlet {
             limits,
             queued_bytes: queued_bytes.clone(),
-            sink,
-            out,
-            ending: ending.clone(),
+            sender: Arc::new(Sender {
+                etcd: self.clone(),
+                caller: caller.clone(),
+                sink: Mutex::new(sink),
+                out,
+                ending: ending.clone(),
+                window: Arc::new(Semaphore::new(1)),
+            }),
+            reading: None,
             recent: VecDeque::new(),
             activity: self.records.activity.clone(),
             client: self.client(&caller),
         });
         let (reply, id) = oneshot::channel();
         let address = caller.address;
-        let open = self
-            .state
-            .hub
-            .requests
-            .send(HubRequest::Open { out, address, reply });
+        let open = self.state.hub.requests.send(HubRequest::Open {
+            out,
+            address,
+            claim: self.gate.budget.claim(address),
+            reply,
+        });
         open.await.map_err(|_| Error::Stopped)?;
         let id = id.await.map_err(|_| Error::Stopped)?;
         let (alive, dropped) = watch::channel(());
         let control = WatchControl {
             id,
             etcd: self.clone(),
-            credentials: caller.credentials,
+            caller: caller.clone(),
             dropped,
         };
         quorate_env::spawn(control.clone().end_when_unserved(caller.require_leader));
@@ -119,12 +141,11 @@ impl Etcd {
 
 struct SinkOutlet<S: WatchSink> {
     limits: Limits,
-    sink: S,
-    /// Each message with the size of its events.
-    out: queue::Sender<(S::Message, usize)>,
+    sender: Arc<Sender<S>>,
     queued_bytes: Arc<AtomicUsize>,
-    ending: Ending,
-    /// The watch ID and first revision (0 without events) of the latest messages, including all that are in `out`.
+    /// The watch ID and first revision of the span that is being read.
+    reading: Option<(i64, i64)>,
+    /// The watch ID and first revision (0 without events) of the latest messages, including all that are queued.
     recent: VecDeque<(i64, i64)>,
     activity: Arc<Activity>,
     client: Client,
@@ -142,12 +163,20 @@ fn record_cancellation(activity: &Activity, client: &Client, response: &WatchRes
 }
 
 impl<S: WatchSink> Outlet for SinkOutlet<S> {
-    fn fill(&mut self, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool {
-        while self.recent.len() > self.out.unread() {
+    fn fill(&mut self, id: StreamId, next: &mut dyn FnMut() -> Option<WatchResponse>) -> bool {
+        if self.reading.is_some() {
+            return true;
+        }
+        let sender = &self.sender;
+        while self.recent.len() > sender.out.unread() {
             self.recent.pop_front();
         }
-        self.out.fill(|| {
-            if self.queued_bytes.load(SeqCst) >= self.limits.watch_queue_bytes {
+        let mut sink = sender.sink();
+        sender.out.fill(|| {
+            let queued = self.queued_bytes.load(SeqCst);
+            if queued >= self.limits.watch_queue_bytes
+                || queued >= MIN_WINDOW && sender.etcd.gate.budget.events_are_full()
+            {
                 reached!("member.watch.queue_full");
                 return None;
             }
@@ -159,33 +188,43 @@ impl<S: WatchSink> Outlet for SinkOutlet<S> {
                 self.recent.pop_front();
             }
             let first = response.events.first_revision().unwrap_or(0);
+            if response.events.span().is_some() {
+                self.reading = Some((response.watch_id, first));
+                self.recent.clear();
+                quorate_env::spawn(sender.clone().read(id, Cursor::new(response, sink.format())));
+                return None;
+            }
             self.recent.push_back((response.watch_id, first));
             let bytes = response.events.bytes();
             self.queued_bytes.fetch_add(bytes, SeqCst);
-            Some((self.sink.message(response), bytes))
+            Some((Box::new(sink.message(response)), bytes))
         })
     }
 
+    fn resume(&mut self) {
+        self.reading = None;
+    }
+
     fn cancel_reason(&self, error: AuthError) -> &'static str {
-        self.sink.cancel_reason(error)
+        self.sender.sink().cancel_reason(error)
     }
 
     fn unread_from(&self, watch_id: i64) -> Option<i64> {
-        let read = self.recent.len().saturating_sub(self.out.unread());
-        let mut unread = self.recent.range(read..);
+        let read = self.recent.len().saturating_sub(self.sender.out.unread());
+        let mut unread = self.recent.range(read..).chain(&self.reading);
         unread.find_map(|(id, first)| (*id == watch_id && *first > 0).then_some(*first))
     }
 
     fn unread_bytes(&self) -> usize {
-        self.queued_bytes.load(SeqCst)
+        self.queued_bytes.load(SeqCst) + self.reading.map_or(0, |_| reader::WINDOW)
     }
 
     fn end(self: Box<Self>, error: Option<Error>) {
         if let Some(error) = &error {
             self.activity.add_failure(error, || (self.client.clone(), None));
         }
-        // The queue closes after this, when `self` is dropped.
-        self.ending.get_or_init(|| error);
+        // The queue closes after this, when the sender is dropped.
+        self.sender.ending.get_or_init(|| error);
     }
 }
 
@@ -194,15 +233,47 @@ impl<S: WatchSink> Outlet for SinkOutlet<S> {
 pub struct WatchControl {
     id: StreamId,
     etcd: Arc<Etcd>,
-    credentials: Credentials,
+    caller: Arc<Caller>,
     /// Closes when the stream is dropped. Nothing is ever sent.
     dropped: watch::Receiver<()>,
 }
 
 impl WatchControl {
-    /// Creates a watcher.
+    /// Creates a watcher. If this member knows a leader, a watcher without a start revision begins after every write that
+    /// was acknowledged before the call.
     pub async fn create(&self, request: WatchRequest) {
-        let owner = self.etcd.gate.watch_owner(&self.credentials).await;
+        if request.start_revision == 0 {
+            self.catch_up().await;
+        }
+        self.create_caught_up(request).await;
+    }
+
+    /// Waits until this member has applied every acknowledged write, knows no leader, or has to end the stream.
+    #[doc(hidden)]
+    pub async fn catch_up(&self) {
+        let gate = &self.etcd.gate;
+        // Boxed, because the task of an idle stream would keep the space.
+        Box::pin(async {
+            while gate.member.leader().is_some()
+                && gate.refusal().is_none()
+                && let Ok(permit) = gate.admit_local(&self.caller).await
+            {
+                match permit.store().sync_if_led().await {
+                    Ok(false)
+                    | Err(Error::NotExecuted(Reason::Busy | Reason::LinkDown | Reason::Timeout)) => {
+                        tokio::time::sleep(RETRY).await
+                    }
+                    Ok(true) | Err(_) => return,
+                }
+            }
+        })
+        .await;
+    }
+
+    /// Like [`create`](WatchControl::create), for requests that share one [`catch_up`](WatchControl::catch_up).
+    #[doc(hidden)]
+    pub async fn create_caught_up(&self, request: WatchRequest) {
+        let owner = self.etcd.gate.watch_owner(&self.caller.credentials).await;
         self.send(HubRequest::Create(self.id, request, owner)).await;
     }
 
@@ -231,7 +302,7 @@ impl WatchControl {
     /// Every request counts as a use of the caller's token, so that it does not expire while the stream is busy.
     async fn renew_token(&self) {
         // Only a new watcher needs a valid one.
-        let _ = self.etcd.gate.watch_owner(&self.credentials).await;
+        let _ = self.etcd.gate.watch_owner(&self.caller.credentials).await;
     }
 
     async fn end_when_unserved(self, requires_leader: bool) {
@@ -253,7 +324,7 @@ impl WatchControl {
 #[derive(Debug)]
 pub struct WatchStream<M> {
     id: StreamId,
-    responses: queue::Receiver<(M, usize)>,
+    responses: queue::Receiver<(Box<M>, usize)>,
     queued_bytes: Arc<AtomicUsize>,
     max_bytes: usize,
     ending: Ending,
@@ -276,10 +347,11 @@ impl<M> Stream for WatchStream<M> {
             return Poll::Ready(error.map(Err));
         };
         let before = self.queued_bytes.fetch_sub(bytes, SeqCst);
-        if self.responses.hub_waits() || (before - bytes..before).contains(&(self.max_bytes - 1)) {
+        let falls_below = |limit| before >= limit && before - bytes < limit;
+        if self.responses.hub_waits() || falls_below(self.max_bytes) || falls_below(MIN_WINDOW) {
             let _ = self.signals.send(Signal::Room(self.id));
         }
-        Poll::Ready(Some(Ok(response)))
+        Poll::Ready(Some(Ok(*response)))
     }
 }
 

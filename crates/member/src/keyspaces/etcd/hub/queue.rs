@@ -22,6 +22,11 @@ impl<T> Sender<T> {
         self.0.max_capacity() - self.0.capacity()
     }
 
+    /// Waits until the reader has taken all items, and reserves a slot. `None` if nobody reads any more.
+    pub async fn when_empty(&self) -> Option<mpsc::Permit<'_, T>> {
+        self.0.reserve_many(self.0.max_capacity()).await.ok()?.next()
+    }
+
     /// Queues the items that `next` returns, as far as there is room. Returns `false` if nobody reads any
     /// more.
     pub fn fill(&self, mut next: impl FnMut() -> Option<T>) -> bool {
