@@ -47,11 +47,15 @@ use crate::time_limit::{self, Timers};
 use crate::transfer::{Admitted, Outgoing};
 pub(crate) use encoder::header_of;
 pub(crate) use kv::Reply;
+pub(crate) use lease::time_to_live;
 use watch::FrameCache;
 pub(crate) use watch::FramedResponse;
 
 /// What a gRPC message may have beyond the longest request: its framing and headers.
 const MESSAGE_OVERHEAD: usize = 512 << 10;
+
+/// The approximate memory of a call that waits, such as a watch or a campaign.
+const CALL_BYTES: usize = 12 << 10;
 
 pub(crate) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
@@ -191,11 +195,15 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
     let request = request.map(|body| Body::new(Admitted::grpc(calls.request(&call, Body::new(body)), &api)));
     let answer = if uri.path() == concurrency::OBSERVE {
         Either::Left(Box::pin(concurrency::observe(api.clone(), request)).map(Ok))
+    } else if uri.path() == time_to_live::PATH {
+        let served = time_to_live::serve(api.clone(), caller.clone(), request);
+        Either::Right(Either::Left(Box::pin(served).map(Ok)))
     } else {
-        Either::Right(routes.clone().call(request))
+        Either::Right(Either::Right(routes.clone().call(request)))
     };
     let begun = Instant::now();
     Box::pin(async move {
+        let memory = api.link.overhead(CALL_BYTES);
         let mut attempt = failures::Attempt::begin(api.handles(), &caller);
         let answer = pin!(async { answer.await.map_err(|never| match never {}) });
         let answer = api.shared.timers.until(deadline, answer).await;
@@ -209,6 +217,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
         let response = response.map(|body| {
             Body::new(
                 Outgoing::new(body, &api)
+                    .of_call(memory)
                     .keeping(held)
                     .charged(is_charged)
                     .until(deadline),

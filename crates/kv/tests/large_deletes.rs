@@ -369,11 +369,100 @@ fn keys_are_deleted_singly_until_the_command_or_the_backlog_is_too_large() {
 }
 
 #[test]
-fn a_read_recurses_through_at_most_128_bulk_deletes_of_a_table() {
-    assert_eq!(
-        deleted_singly(options(1), 130, 2, 3),
-        [vec![1; 128], vec![2; 2]].concat()
-    );
+fn any_number_of_deletes_in_one_flush_are_bulk_deletes() {
+    assert_eq!(deleted_singly(options(1), 300, 3, 3), [1; 300]);
+}
+
+#[test]
+fn the_end_of_a_large_consul_session_takes_little_memory() {
+    use consul::Behavior::{Delete, Release};
+    let mut pair = Pair::new(FLUSH_BYTES);
+    let proposal = |command| {
+        consul::Proposal {
+            who: None,
+            id: 1,
+            command,
+        }
+        .encode()
+    };
+    let rows = |kv: &Kv, revision| {
+        let (key, range_end) = (text("__quorate/consul/"), text("__quorate/consul0"));
+        kv.range(&RangeRequest {
+            key,
+            range_end,
+            revision,
+            ..all_keys()
+        })
+        .unwrap()
+    };
+    // Later sessions find delays that exist, that have ended, and none.
+    let mut elapsed_delay = 0;
+    for (round, behavior) in [(1, Release), (2, Delete), (3, Release)] {
+        let id = consul::SessionId(round << 100);
+        assert!(pair.apply(proposal(crate::consul::session(id, behavior))));
+        let keys = Vec::from_iter((0..200 * round).map(|n| format!("lock/{n}")));
+        let ops = keys.iter().map(|key| crate::consul::lock(key, id)).collect();
+        assert!(pair.apply(proposal(consul::Command::Txn { ops, elapsed_delay })));
+        let before = pair.memory();
+        assert!(pair.apply(proposal(consul::Command::DestroySession(id))));
+        assert!(pair.memory() - before < FLUSH_BYTES);
+        elapsed_delay = pair.large.revision();
+        pair.compare();
+        for revision in [elapsed_delay - 1, elapsed_delay] {
+            assert!(rows(&pair.small, revision) == rows(&pair.large, revision));
+        }
+
+        let (mut delays, mut from) = (Vec::new(), Vec::new());
+        while let page @ [.., (last, _)] = &pair.small.consul(None).delays_from(&from, 1000).unwrap()[..] {
+            assert!(page.len() < 20);
+            delays.extend(page.iter().map(|(key, delay)| (key.clone(), delay.revision)));
+            from = [last, &[0][..]].concat();
+        }
+        assert_eq!(delays.len(), keys.len());
+        assert!(pair.apply(proposal(consul::Command::EndDelays(
+            delays.into_iter().step_by(2).collect()
+        ))));
+    }
+    jobs(&mut pair.small, true);
+    crate::support::assert_intact(&pair.small);
+    pair.compare();
+}
+
+#[test]
+fn a_full_disk_stops_the_flush_of_a_bulk_delete_until_there_is_space() {
+    let mut pair = Pair::new(FLUSH_BYTES);
+    // There is no reserve, and the reads show how far a flush gets.
+    let tight = Options {
+        cache_bytes: 0,
+        slack_bytes: 0,
+        ..options(FLUSH_BYTES)
+    };
+    pair.disk = MemDisk::default();
+    pair.small = Kv::open(pair.disk.shared(), tight).unwrap();
+    (0..1500).for_each(|n| pair.run(&Command::Put(put(format!("{n:0500}"), ""))));
+    jobs(&mut pair.small, true);
+    let (durable, hash) = (pair.small.durable(), pair.small.hash());
+    pair.run(&Command::DeleteRange(deletion(text("\0"), text("\0"))));
+
+    let (mut capacity, mut reads) = (pair.small.size().total as usize, Vec::new());
+    while pair.small.durable() == durable {
+        assert!(reads.len() < 40, "the flush does not end");
+        pair.disk.set_capacity(Some(capacity));
+        let before = pair.disk.looks();
+        jobs(&mut pair.small, true);
+        reads.push(pair.disk.looks() - before);
+        assert!(pair.small.space_low() || pair.small.durable() > durable);
+        crate::support::assert_intact(&pair.small);
+        assert_eq!(pair.small.hash(), pair.large.hash());
+        let crashed = pair.disk.after_random_crash(capacity as u64);
+        crashed.set_capacity(None);
+        let found = Kv::open(crashed.shared(), options(FLUSH_BYTES)).unwrap().hash();
+        assert!(found == hash || found == pair.large.hash());
+        capacity += 400 << 10;
+    }
+    assert!(reads[0] < reads.iter().max().unwrap() / 3, "{reads:?}");
+    pair.restart(pair.disk.after_random_crash(1));
+    pair.compare();
 }
 
 #[test]
@@ -452,6 +541,43 @@ fn a_delete_includes_the_unused_reserved_prefix_and_nothing_of_a_reversed_range(
 
 proptest! {
     #![proptest_config(ProptestConfig { cases: short_or_full(48, 1000), failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// These deletes share records, and have puts, compactions and a flush between them.
+    #[test]
+    fn many_overlapping_deletes_have_the_same_effect(steps in vec((0..12, 0..200usize, 1..12usize), 30..70)) {
+        let (mut pair, mut job) = (Pair::new(1), None);
+        let leased_put = |pair: &mut Pair, n: usize, lease: usize| {
+            let lease = lease as i64 % 20;
+            pair.apply(Command::grant(lease, 60).encode());
+            pair.run(&Command::Put(PutRequest { lease, ..put(key(n), "") }));
+        };
+        (0..200).for_each(|n| leased_put(&mut pair, n, n));
+        let (mut revokes, flush_at) = (false, steps[0].1 % 40);
+        for (at, (kind, n, length)) in steps.into_iter().enumerate() {
+            if at == flush_at {
+                job = pair.small.job(true);
+            }
+            revokes ^= kind == 0;
+            let command = match kind {
+                0..6 if revokes => Command::LeaseRevoke { id: n as i64 % 20, expiry: None },
+                0..6 => Command::DeleteRange(deletion(key(n), key(n + length * (1 + at / 15)))),
+                6 => Command::Compact { revision: pair.large.revision() - 1, physical: true },
+                _ => {
+                    (0..4).for_each(|k| leased_put(&mut pair, (n + 47 * k) % 200, length + k));
+                    continue;
+                }
+            };
+            pair.apply(command.encode());
+            if at % 5 == 0 {
+                pair.compare();
+            }
+        }
+        job.map_or(Ok(()), |job| job()).unwrap();
+        pair.compare();
+        jobs(&mut pair.small, true);
+        crate::support::assert_intact(&pair.small);
+        pair.compare();
+    }
 
     /// With this flush size, every delete of several keys is a large one.
     #[test]

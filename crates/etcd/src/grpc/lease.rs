@@ -1,6 +1,7 @@
 //! The Lease service.
 
 mod keep_alive;
+pub(crate) mod time_to_live;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_replica::Reply;
@@ -59,24 +60,10 @@ impl pb::lease_server::Lease for Api {
 
     async fn lease_time_to_live(
         &self,
-        request: Request<pb::LeaseTimeToLiveRequest>,
+        _: Request<pb::LeaseTimeToLiveRequest>,
     ) -> Result<Response<pb::LeaseTimeToLiveResponse>, Status> {
-        let (pb::LeaseTimeToLiveRequest { id, keys }, caller) = caller::split(request);
-        let read = || async {
-            let remaining = self.handles().etcd.lease_time_to_live(&caller, id, keys).await;
-            let (ttl, granted_ttl, keys) = match remaining.map_err(status)? {
-                Some(left) => (left.ttl, left.granted, left.keys),
-                None => (-1, 0, Vec::new()),
-            };
-            Ok(pb::LeaseTimeToLiveResponse {
-                header: self.header(),
-                id,
-                ttl,
-                granted_ttl,
-                keys,
-            })
-        };
-        within_budget(self, read).await
+        // `time_to_live::serve` takes these calls before the router.
+        Err(Status::internal("LeaseTimeToLive has a route of its own"))
     }
 
     async fn lease_leases(

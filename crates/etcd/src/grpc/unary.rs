@@ -399,9 +399,9 @@ fn into_response(body: ResponseBody, api: &Api, deadline: Option<tokio::time::In
 }
 
 /// The body of a response: the message, then the trailers with the status.
-struct ResponseBody(Step);
+pub(super) struct ResponseBody(pub Step);
 
-enum Step {
+pub(super) enum Step {
     Message(Bytes),
     Chunks(Chunks),
     Trailers,

@@ -9,10 +9,10 @@ use bytes::Bytes;
 use quorate_base::{LogId, parts};
 
 use super::limits::{MAX_WRITE_TXN_READ_BYTES, has_too_many_trees};
+use super::session_end::SessionEnd;
 use super::transaction::{Overlay, Transaction};
 use super::{
-    Behavior, Command, DELAY_PREFIX, Entry, KEY_PREFIX, Op, Outcome, Proposal, SESSION_PREFIX, Session,
-    SessionId, row_key,
+    Command, DELAY_PREFIX, KEY_PREFIX, Op, Outcome, Proposal, SESSION_PREFIX, Session, SessionId, row_key,
 };
 use crate::auth::Requester;
 use crate::codec::put_bytes;
@@ -150,28 +150,8 @@ impl Kv {
     pub(crate) fn end_consul_session(&mut self, id: SessionId) -> Result<(), Unreadable> {
         let session = must_read(self.consul(None).session(id))?
             .ok_or_else(|| Unreadable::missing("a Consul session"))?;
-        let delay = Some(session.lock_delay_ms()).filter(|millis| *millis > 0);
-        let delay = delay.map(|millis| Bytes::from(millis.to_string()));
-        let rows = self.attached(id.lease())?;
         let mut writes = Writes::begin(self, 0);
-        for row in rows.into_iter().filter(|row| row.starts_with(KEY_PREFIX)) {
-            let key = row.slice(KEY_PREFIX.len()..);
-            match session.behavior {
-                Behavior::Delete => writes.delete(row)?,
-                Behavior::Release => {
-                    let entry = must_read(writes.kv.consul(None).entry(&key))?
-                        .ok_or_else(|| Unreadable::missing("a key of a Consul session"))?;
-                    let released = Entry {
-                        session: None,
-                        ..entry
-                    };
-                    writes.put_row(row, released.encode(), 0)?;
-                }
-            }
-            if let Some(delay) = &delay {
-                writes.put_row(row_key(DELAY_PREFIX, &key), delay.clone(), 0)?;
-            }
-        }
+        writes.cascade(Box::new(SessionEnd(session)))?;
         writes.delete(id.row_key())?;
         writes.end();
         self.store.active_mut().delete::<Leases>(id.lease());

@@ -8,7 +8,7 @@
 //! | --- | --- |
 //! | `entry`, `session` | The rows of keys and of sessions |
 //! | `command`, `codec` | Commands, their outcomes, and their encoding |
-//! | `apply`, `transaction` | The rules for sessions, and for keys |
+//! | `apply`, `session_end`, `transaction` | The rules for sessions, and for keys |
 //! | [`catalog`] | Services and their checks |
 //! | `marks` | What remains of compacted deletions |
 //! | `limits` | The most work that one entry may cause |
@@ -23,6 +23,7 @@ mod limits;
 mod marks;
 mod permission;
 mod session;
+mod session_end;
 mod state;
 mod transaction;
 

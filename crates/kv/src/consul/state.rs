@@ -164,10 +164,27 @@ impl State<'_> {
 
     /// All delays, with their keys.
     pub fn delays(&self) -> Result<Vec<(Bytes, Delay)>, ListError> {
-        let mut delays = Vec::new();
-        self.scan(DELAY_PREFIX, b"", &mut { Limit::NONE }, |key, row, _| {
-            delays.push((Bytes::copy_from_slice(key), delay(self.reader.version(row.at)?)?));
-            Ok(())
+        self.delays_from(b"", usize::MAX)
+    }
+
+    /// The delays from the key `from` on, until they take about `max_bytes`.
+    #[doc(hidden)]
+    pub fn delays_from(&self, from: &[u8], max_bytes: usize) -> Result<Vec<(Bytes, Delay)>, ListError> {
+        let (mut delays, mut bytes) = (Vec::new(), 0);
+        let bounds = (
+            Bound::Included(row_key(DELAY_PREFIX, from)),
+            Bound::Excluded(prefix_end(DELAY_PREFIX)),
+        );
+        self.reader.layers.scan_keys::<ListError>(&bounds, |key, row| {
+            if bytes > max_bytes || !self.auth.has_reserved_keys() {
+                return Ok(ControlFlow::Break(()));
+            }
+            if row.version != 0 {
+                bytes += key.len() + NAME_OVERHEAD;
+                let key = Bytes::copy_from_slice(&key[DELAY_PREFIX.len()..]);
+                delays.push((key, delay(self.reader.version(row.at)?)?));
+            }
+            Ok(ControlFlow::Continue(()))
         })?;
         Ok(delays)
     }

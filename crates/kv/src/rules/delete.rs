@@ -1,8 +1,10 @@
 //! Deletes all keys of a range or of a lease, in key order. The first ones are deleted singly. If they would take too
-//! much memory, a [`BulkDelete`] removes the rest, with the same result.
+//! much memory, a [`BulkDelete`] removes the rest, with the same result. The end of a session is written either
+//! singly or in bulk as a whole.
 
 use std::collections::BTreeSet;
-use std::ops::ControlFlow;
+use std::mem::discriminant;
+use std::ops::{Bound, ControlFlow, RangeBounds};
 
 use bytes::Bytes;
 
@@ -13,15 +15,24 @@ use crate::rules::kv::Kv;
 use crate::rules::range::key_bounds;
 use crate::rules::reserved::count_written;
 use crate::rules::unreadable::Unreadable;
-use crate::store::bulk_delete::{BulkDelete, Census, Scope};
+use crate::store::bulk_delete::{BulkDelete, Census, Extent, Run, RunKind, Scope, row_bytes};
+use crate::store::cascade::{Cascade, Write};
+use crate::store::row::Attached;
+use crate::types::EventKind;
 
 /// Keys are listed this many at a time.
 const BATCH_KEYS: usize = 64;
 /// A batch of long keys ends earlier, at the size of a flush divided by this.
 const BATCH_SHARE: usize = 128;
 
-/// A read recurses through the bulk deletes of both memory tables, so their number is limited.
+/// A read recurses through the bulk deletes of both memory tables. So once a table has this many, the last one takes
+/// further deletes of its kind. That makes reads at the revisions between them slower.
+const SEPARATE_BULK_DELETES: usize = 4;
+/// Only commands that alternate between the kinds, while no flush is possible, reach this number.
 const MAX_BULK_DELETES: usize = 128;
+
+/// The memory of a change that is written singly, besides its key and value.
+const CHANGE_BYTES: usize = 400;
 
 /// Keys that one revision has deleted: a single one, or many from `first` to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,6 +44,16 @@ pub struct DeletedKeys<'a> {
     pub last: &'a [u8],
     /// How many there are.
     pub count: u64,
+}
+
+impl DeletedKeys<'_> {
+    pub(crate) fn of(keys: &Extent) -> Option<DeletedKeys<'_>> {
+        (keys.count > 0).then(|| DeletedKeys {
+            first: &keys.lowest,
+            last: &keys.highest,
+            count: keys.count,
+        })
+    }
 }
 
 impl Kv {
@@ -56,11 +77,14 @@ impl Kv {
             count: 1,
         });
         let bulks = self.store.active().bulk_deletes();
-        let bulks = bulks.filter(|bulk| bulk.first.0 == self.meta.revision);
-        single.chain(bulks.map(|bulk| DeletedKeys {
-            first: bulk.keys.first_key(),
-            last: bulk.keys.last_key(),
-            count: bulk.keys.count.into(),
+        let runs = bulks.flat_map(|bulk| bulk.runs_from(Bound::Included((self.meta.revision, 0))));
+        single.chain(runs.filter_map(|run| match &run.kind {
+            RunKind::Cascade { deleted, .. } => DeletedKeys::of(deleted),
+            RunKind::Range | RunKind::Lease(_) => Some(DeletedKeys {
+                first: run.keys.first_key(),
+                last: run.keys.last_key(),
+                count: run.keys.count.into(),
+            }),
         }))
     }
 }
@@ -95,10 +119,12 @@ impl Writes<'_> {
         loop {
             let (keys, next) = self.next_batch(&scope, from.as_ref())?;
             keys.into_iter().try_for_each(|key| self.delete(key))?;
-            match next {
-                None => return Ok(()),
-                Some(next) if self.needs_bulk_delete() => return self.delete_in_bulk(scope, &next),
-                next => from = next,
+            from = match next {
+                Some(next) if self.needs_bulk_delete() => self.delete_in_bulk(&scope, next)?,
+                next => next,
+            };
+            if from.is_none() {
+                return Ok(());
             }
         }
     }
@@ -110,13 +136,15 @@ impl Writes<'_> {
         from: Option<&Bytes>,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), Unreadable> {
         let max_bytes = self.kv.store.options().flush_bytes / BATCH_SHARE;
+        // A transaction may have thousands of deletes.
+        let max_keys = if self.is_large() { 1 } else { BATCH_KEYS };
         let (mut keys, mut bytes, mut next) = (Vec::new(), 0, None);
         scope.scan(self.kv.store.layers(), from, |key, is_deleted| {
             if !is_deleted {
                 return ControlFlow::Continue(());
             }
             let key = Bytes::copy_from_slice(key);
-            if keys.len() == BATCH_KEYS || bytes > max_bytes {
+            if keys.len() == max_keys || bytes > max_bytes {
                 next = Some(key);
                 return ControlFlow::Break(());
             }
@@ -127,32 +155,166 @@ impl Writes<'_> {
         Ok((keys, next))
     }
 
-    /// Whether this command, or the commands since the last flush, have taken too much memory.
-    fn needs_bulk_delete(&self) -> bool {
-        let (active, options) = (self.kv.store.active(), self.kv.store.options());
-        let is_large = active.bytes() - self.table_bytes >= options.flush_bytes / 2
-            || active.bytes() >= options.backlog_bytes;
-        is_large && active.bulk_deletes().count() < MAX_BULK_DELETES
+    /// The memory from which a command counts as large.
+    fn large_bytes(&self) -> usize {
+        self.kv.store.options().flush_bytes / 2
     }
 
-    /// Deletes the rest of a scope, whose next key is `from`.
-    fn delete_in_bulk(&mut self, scope: Scope, from: &Bytes) -> Result<(), Unreadable> {
-        // Each further delete gets a smaller index, so that all of them take about as much as a flush.
-        let earlier = self.kv.store.active().bulk_deletes().count();
-        let max_bytes = self.kv.store.options().flush_bytes / 4 / (1 + earlier);
-        let written = &mut self.kv.written;
-        let keys = Census::take(&scope, self.kv.store.layers(), from, max_bytes, |key| {
-            count_written(written, key, 0);
-        })?;
-        let first = self.take_places(keys.count);
-        // Watchers read these events from the store.
-        self.kv.drop_events();
-        self.kv.store.active_mut().seal(|below| BulkDelete {
-            below,
-            scope,
-            first,
-            keys,
+    fn is_large(&self) -> bool {
+        self.kv.store.active().bytes() - self.table_bytes >= self.large_bytes()
+    }
+
+    /// Whether this command, or the commands since the last flush, have taken too much memory.
+    fn needs_bulk_delete(&self) -> bool {
+        self.is_large() || self.kv.store.active().bytes() >= self.kv.store.options().backlog_bytes
+    }
+
+    /// The more the earlier indexes have taken, the smaller is that of the next run.
+    fn begin_census(&self) -> Census {
+        let share = self.kv.store.options().flush_bytes / 4;
+        let used: usize = self
+            .kv
+            .store
+            .active()
+            .bulk_deletes()
+            .map(|bulk| bulk.index_bytes)
+            .sum();
+        Census::new(share / (1 + used / share.max(1)).saturating_pow(2))
+    }
+
+    /// Deletes as much of a scope as one run can, from its key `from` on. Returns where the rest begins.
+    fn delete_in_bulk(&mut self, scope: &Scope, from: Bytes) -> Result<Option<Bytes>, Unreadable> {
+        let kind = match scope {
+            Scope::Range { .. } => RunKind::Range,
+            Scope::Lease(id) => RunKind::Lease(*id),
+        };
+        let layers = self.kv.store.layers();
+        let records = layers.active.bulk_deletes().count();
+        let extended = layers.after_bulk_delete().map(|(last, _)| last).filter(|last| {
+            records >= SEPARATE_BULK_DELETES
+                && discriminant(&last.bulk.first_run().kind) == discriminant(&kind)
         });
+        // A run cannot take keys that have changed since its record began. Those are in memory already.
+        let has_changed =
+            |key: &[u8]| extended.is_some() && layers.active.keys.contains_key(&Bytes::copy_from_slice(key));
+        if has_changed(&from) || extended.is_none() && records >= MAX_BULK_DELETES {
+            return Ok(Some(from));
+        }
+        let mut rest = self.end_of_run(scope, &from, extended.map(|last| last.bulk));
+        let (mut keys, written) = (self.begin_census(), &mut self.kv.written);
+        scope.scan(
+            extended.map_or(layers, |last| last.below),
+            Some(&from),
+            |key, is_deleted| {
+                if rest.as_ref().is_some_and(|rest| rest[..] <= *key) {
+                    return ControlFlow::Break(());
+                }
+                if has_changed(key) {
+                    rest = Some(Bytes::copy_from_slice(key));
+                    return ControlFlow::Break(());
+                }
+                if is_deleted {
+                    keys.add(key, 1, row_bytes(key, 0));
+                    count_written(written, key, 0);
+                } else {
+                    keys.pass();
+                }
+                ControlFlow::Continue(())
+            },
+        )?;
+        assert_eq!(*keys.first_key(), from, "the first key exists");
+        let (extends, first) = (extended.is_some(), self.take_places(keys.count));
+        // Watchers read these events from the store.
+        self.kv.record_deletions(first, &keys);
+        let (table, run) = (self.kv.store.active_mut(), Run { kind, first, keys });
+        if extends {
+            table.extend_bulk_delete(run);
+        } else {
+            table.seal(run, 0);
+        }
+        Ok(rest)
+    }
+
+    /// The first key after `from` that the scope spares, or that has entered or left it since the record began.
+    fn end_of_run(&self, scope: &Scope, from: &Bytes, extended: Option<&BulkDelete>) -> Option<Bytes> {
+        let above = extended.map(|_| self.kv.store.active());
+        match scope {
+            Scope::Range { bounds, except } => {
+                let ends = [
+                    except.range::<Bytes, _>(from..).next(),
+                    above.and_then(|table| Some(table.keys.range::<Bytes, _>(from..).next()?.0)),
+                    extended.and_then(|bulk| Some(bulk.next_run(0, from)?.keys.first_key())),
+                ];
+                let end = ends.into_iter().flatten().min();
+                end.cloned().filter(|end| bounds.contains(end))
+            }
+            Scope::Lease(id) => {
+                let ((_, key), _) = above?
+                    .attached
+                    .range(Attached::bounds(*id, from.clone()))
+                    .next()?;
+                Some(key.clone())
+            }
+        }
+    }
+
+    /// Makes the changes of a cascade.
+    pub(crate) fn cascade(&mut self, cascade: Box<dyn Cascade>) -> Result<(), Unreadable> {
+        let Some(writes) = self.resolve_if_small(&*cascade)? else {
+            return self.cascade_in_bulk(cascade);
+        };
+        writes
+            .into_iter()
+            .try_for_each(|Write { key, put, latest }| match put {
+                Some(put) => self.replace_row(key, latest, put.value, put.lease),
+                None => self.delete_existing(&key, latest.expect("a resolved deletion has a key")),
+            })
+    }
+
+    fn resolve_if_small(&self, cascade: &(dyn Cascade + 'static)) -> Result<Option<Vec<Write>>, Unreadable> {
+        let layers = self.kv.store.layers();
+        let may_seal = layers.active.bulk_deletes().count() < MAX_BULK_DELETES;
+        let (mut writes, mut bytes) = (Vec::new(), 0);
+        for step in cascade.steps(layers, &[])? {
+            for write in step?.writes {
+                let write = cascade.resolve(layers, write, self.main)?;
+                bytes += CHANGE_BYTES + write.key.len() + write.value_bytes();
+                writes.push(write);
+            }
+            if may_seal && bytes >= self.large_bytes() {
+                return Ok(None);
+            }
+        }
+        Ok(Some(writes))
+    }
+
+    fn cascade_in_bulk(&mut self, cascade: Box<dyn Cascade>) -> Result<(), Unreadable> {
+        let (layers, mut keys) = (self.kv.store.layers(), self.begin_census());
+        let (mut changed, mut deleted) = (Extent::default(), Extent::default());
+        for step in cascade.steps(layers, &[])? {
+            let (step, mut bytes) = (step?, 0);
+            for write @ (key, kind) in &step.writes {
+                changed.add(key);
+                let value_bytes = if *kind == EventKind::Put {
+                    cascade.resolve(layers, write.clone(), self.main)?.value_bytes()
+                } else {
+                    deleted.add(key);
+                    0
+                };
+                bytes += row_bytes(key, value_bytes);
+                count_written(&mut self.kv.written, key, value_bytes);
+            }
+            keys.add(&step.name, step.writes.len() as u32, bytes);
+        }
+        let first = self.take_places(keys.count);
+        self.kv
+            .record_unlisted(first, keys.count, &changed.lowest, &changed.highest);
+        // It counts as much as any large command, so that the backlog limits the number of records.
+        let (kind, min_bytes) = (RunKind::Cascade { cascade, deleted }, self.large_bytes());
+        self.kv
+            .store
+            .active_mut()
+            .seal(Run { kind, first, keys }, min_bytes);
         Ok(())
     }
 }

@@ -136,7 +136,7 @@ pub(crate) fn current(
             let layers = reader.layers.as_of((compacted, u32::MAX));
             let (reader, latest) = (
                 Reader { layers, ..reader },
-                layers.approximate_place(&change.key)?,
+                layers.approximate_place(&change.key, compacted)?,
             );
             // Most rows are the latest of their keys, and need not be read again.
             let superseded = latest != Some(row.key)

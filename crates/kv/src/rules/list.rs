@@ -10,7 +10,7 @@ use crate::error::Error;
 use crate::rules::range::Reader;
 use crate::rules::select::Selection;
 use crate::store::chain::Place;
-use crate::store::row::{Changes, Summary};
+use crate::store::row::{Attached, Changes, Summary};
 use crate::store::view::ReadError;
 use crate::types::{KeyValue, RangeRequest};
 
@@ -154,9 +154,14 @@ enum Source {
         main: i64,
         subs: Range<u32>,
     },
+    /// The keys of a lease from `next` on, without their versions.
+    Attached {
+        lease: i64,
+        next: Option<Bytes>,
+    },
 }
 
-/// The keys of a range, or the previous versions of a write.
+/// The keys of a range or of a lease, or the previous versions of a write.
 #[derive(Clone, Debug)]
 pub(crate) struct List {
     source: Source,
@@ -177,6 +182,12 @@ impl List {
     /// The versions that the changes `subs` of revision `main` replaced. Each of their keys must have existed.
     pub(crate) fn replaced(main: i64, subs: Range<u32>) -> List {
         List::new(Source::Replaced { main, subs }, false)
+    }
+
+    /// The keys of a lease. All their other fields are empty.
+    pub(crate) fn attached(lease: i64) -> List {
+        let next = Some(Bytes::new());
+        List::new(Source::Attached { lease, next }, true)
     }
 
     fn new(source: Source, keys_only: bool) -> List {
@@ -207,6 +218,7 @@ impl List {
             && match &self.source {
                 Source::Range(selection) => selection.is_done,
                 Source::Replaced { subs, .. } => subs.is_empty(),
+                Source::Attached { next, .. } => next.is_none(),
             }
     }
 
@@ -214,7 +226,7 @@ impl List {
     pub(crate) fn totals(&self) -> (bool, i64) {
         match &self.source {
             Source::Range(selection) => (selection.more, selection.count),
-            Source::Replaced { .. } => (false, 0),
+            Source::Replaced { .. } | Source::Attached { .. } => (false, 0),
         }
     }
 
@@ -300,6 +312,7 @@ impl List {
         let (main, subs) = match &mut self.source {
             Source::Range(selection) => return selection.next(reader, work, max_bytes),
             Source::Replaced { main, subs } => (*main, subs),
+            Source::Attached { lease, next } => return select_attached(reader, *lease, next, max_bytes),
         };
         let (mut entries, mut bytes) = (Vec::new(), 0);
         let bounds = (
@@ -325,4 +338,24 @@ impl List {
         assert!(!entries.is_empty(), "a view has the changes of its last revision");
         Ok(entries)
     }
+}
+
+fn select_attached(
+    reader: Reader<'_>,
+    lease: i64,
+    next: &mut Option<Bytes>,
+    max_bytes: usize,
+) -> Result<Vec<Entry>, ListError> {
+    let (mut entries, mut bytes) = (Vec::new(), 0);
+    let bounds = Attached::bounds(lease, next.take().expect("the list is not done"));
+    for row in reader.layers.range::<Attached>(&bounds)? {
+        let (_, key) = row?.key;
+        if bytes > max_bytes {
+            *next = Some(key);
+            break;
+        }
+        bytes += Entry::OVERHEAD + key.len();
+        entries.push(Entry::new(&key, &Summary::default(), None));
+    }
+    Ok(entries)
 }

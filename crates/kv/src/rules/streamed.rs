@@ -117,6 +117,20 @@ impl StreamedResponse {
         })
     }
 
+    /// The keys of a lease, as those of a range. All their other fields are empty.
+    #[doc(hidden)]
+    pub fn lease_keys(view: ReadView, lease: i64) -> StreamedResponse {
+        StreamedResponse {
+            steps: [
+                begin(Operation::Range, view.meta.revision),
+                Step::List(List::attached(lease)),
+            ]
+            .into(),
+            view: Arc::new(view),
+            page: None,
+        }
+    }
+
     /// The response to a read-only transaction, after checking it. This evaluates the compares, which may take
     /// long unless `cancelled` is set.
     ///

@@ -2,7 +2,7 @@
 //! is proportional to what is measured. The result is logical: it does not depend on what a member has flushed or
 //! physically compacted.
 
-use std::ops::{AddAssign, ControlFlow};
+use std::ops::{AddAssign, Bound, ControlFlow};
 
 use bytes::Bytes;
 
@@ -10,6 +10,7 @@ use crate::error::Error;
 use crate::rules::range::VALUE_ROWS;
 use crate::rules::read_view::ReadView;
 use crate::rules::walk::cost;
+use crate::store::bulk_delete::row_bytes;
 use crate::store::chain::Place;
 use crate::store::row::Changes;
 
@@ -52,6 +53,24 @@ impl UsageCursor {
 }
 
 impl ReadView {
+    /// About how many bytes the deletions of the compacted revision take. Clients may still watch them, so only a
+    /// compaction at a later revision removes them. This reads all changes of that revision.
+    #[doc(hidden)]
+    pub fn retained_tombstone_bytes(&self) -> Result<u64, Error> {
+        let (revision, horizons, mut bytes) = (self.meta.compacted, self.horizons(), 0);
+        let bounds = (
+            Bound::Included((revision, 0)),
+            Bound::Included((revision, u32::MAX)),
+        );
+        for row in self.reader().layers.range::<Changes>(&bounds)? {
+            let change = row?.value()?;
+            if change.put.is_none() && horizons.owner(&change.key).is_none() {
+                bytes += row_bytes(&change.key, 0);
+            }
+        }
+        Ok(bytes)
+    }
+
     /// Measures the keys from the cursor up to `end`, which is excluded, in order. That includes deleted keys that
     /// have history. A key with a long history is reported in parts, by consecutive calls.
     ///

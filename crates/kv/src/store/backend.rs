@@ -209,7 +209,8 @@ impl Backend {
         Ok(true)
     }
 
-    fn deferred_bytes(&self) -> u64 {
+    /// The size of the writes that wait in memory.
+    pub(crate) fn deferred_bytes(&self) -> u64 {
         let guard = self.shared();
         let layers = guard.iter().flat_map(|deferred| &deferred.layers);
         layers.map(|layer| layer.blocks.len() as u64 * BLOCK).sum()

@@ -15,12 +15,12 @@ use crate::options::Options;
 use crate::store::backend::Backend;
 use crate::store::checked::damage_error;
 use crate::store::compaction::compact;
-use crate::store::file::{Engine, File, begin, commit};
+use crate::store::file::{Engine, File, begin, commit, engine};
 use crate::store::first_damage::panic_text;
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
 use crate::store::reserve::Reserve;
-use crate::store::rewrite::{self, Rewrite, SharedRewrite};
+use crate::store::rewrite::{self, CopyTxn, Rewrite, SharedRewrite};
 use crate::store::scrub::{ScrubPosition, Scrubber};
 use crate::store::table::Table;
 use crate::store::table_writer::TableWriter;
@@ -208,7 +208,7 @@ impl Flush {
         let waiting = lock(&self.shared.waiting).take();
         let waited = waiting.is_some();
         let flushed = match waiting {
-            Some(flushed) => flushed,
+            Some(flushed) => Some(flushed),
             None => self.transact(rewrite)?,
         };
         // `Store::replace` waits while this guard is held. Afterwards the directory's files, including the reserve and
@@ -217,6 +217,14 @@ impl Flush {
         if *replaced {
             return Ok(());
         }
+        let Some(flushed) = flushed else {
+            self.shared.space_low.store(true, Ordering::Release);
+            if self.use_reserve || matches!(rewrite, Rewrite::Copying(_)) {
+                rewrite::give_up(rewrite, &self.disk, io::ErrorKind::StorageFull.into())?;
+            }
+            self.shared.finish(Outcome::NoSpace);
+            return Ok(());
+        };
         let on_disk = self
             .backend
             .drain_with(self.use_reserve.then_some(&*self.reserve))?;
@@ -258,11 +266,32 @@ impl Flush {
         Ok(())
     }
 
-    fn transact(&self, rewrite: &mut Rewrite) -> io::Result<Flushed> {
+    /// Whether more of a bulk delete may be written. On a full disk, all its pages would otherwise wait in memory.
+    fn has_space(&self, copy: Option<&CopyTxn<'_>>) -> io::Result<bool> {
+        let is_bounded = self.backend.deferred_bytes() <= self.options.flush_bytes as u64;
+        // The reserve belongs to the new store once this one is replaced.
+        let replaced = self.shared.replaced();
+        Ok(!*replaced
+            && copy.map_or(Ok(true), CopyTxn::drain)?
+            && (is_bounded
+                || self
+                    .backend
+                    .drain_with(self.use_reserve.then_some(&*self.reserve))?))
+    }
+
+    /// `None` if the disk has no space for a bulk delete. The transaction is then rolled back.
+    fn transact(&self, rewrite: &mut Rewrite) -> io::Result<Option<Flushed>> {
         let all = matches!(rewrite, Rewrite::Due);
         if self.frozen.is_none() && !all && self.before.is_compacted() {
             // Even an empty transaction needs room, and the disk may be full.
-            return Ok(self.before.clone());
+            return Ok(Some(self.before.clone()));
+        }
+        let has_bulk_delete = self
+            .frozen
+            .as_ref()
+            .is_some_and(|frozen| frozen.table.bulk_delete.is_some());
+        if has_bulk_delete && !self.has_space(None)? {
+            return Ok(None);
         }
         let txn = begin(&self.db)?;
         let copy = match rewrite {
@@ -285,7 +314,10 @@ impl Flush {
                 inserted: &frozen.inserted,
                 left_out: 0,
             };
-            writer.write_table(&frozen.table, &self.view)?;
+            if !writer.write_table(&frozen.table, &self.view, || self.has_space(copy.as_ref()))? {
+                txn.abort().map_err(engine)?;
+                return Ok(None);
+            }
             removed = writer.left_out;
             after.meta = frozen.meta.clone();
         }
@@ -306,6 +338,6 @@ impl Flush {
         {
             rewrite::give_up(rewrite, &self.disk, error)?;
         }
-        Ok(after)
+        Ok(Some(after))
     }
 }

@@ -178,6 +178,11 @@ impl CopyTxn<'_> {
         Ok(Some(CopiedTable { table, copied_to }))
     }
 
+    /// Tries to write what a full disk has left in memory. `Ok(false)` if the disk is still full.
+    pub(crate) fn drain(&self) -> io::Result<bool> {
+        self.copy.file.backend.drain_with(self.copy.reserve.as_deref())
+    }
+
     /// # Errors
     /// [`StorageFull`](io::ErrorKind::StorageFull) if there is no room. The copy is useless then.
     pub(crate) fn commit(self) -> io::Result<()> {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::store::bulk_delete::BulkDelete;
+use crate::store::bulk_delete::{BulkDelete, Run};
 use crate::store::chain::Place;
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, Layer, Leases, Row, Version};
 use crate::store::view::Bounds;
@@ -20,7 +20,7 @@ pub(crate) struct Table {
     pub(crate) changes: Layer<Changes>,
     pub(crate) leases: Layer<Leases>,
     pub(crate) attached: Layer<Attached>,
-    /// The last bulk delete. The rows above came after it, and it holds those before it.
+    /// The last bulk delete. The rows above came after its first run, and it holds those before that.
     pub(crate) bulk_delete: Option<Arc<BulkDelete>>,
     /// The memory of all this, with that of the bulk delete.
     bytes: usize,
@@ -75,11 +75,17 @@ impl Table {
         }
     }
 
-    /// Moves all rows beneath a new bulk delete.
-    pub(crate) fn seal(&mut self, delete: impl FnOnce(Table) -> BulkDelete) {
-        let bulk = delete(std::mem::take(self));
-        self.bytes = bulk.below.bytes + bulk.keys.bytes();
+    /// Moves all rows beneath a new bulk delete, which counts as at least `min_bytes`.
+    pub(crate) fn seal(&mut self, run: Run, min_bytes: usize) {
+        let mut bulk = BulkDelete::over(std::mem::take(self));
+        self.bytes = bulk.below.bytes + bulk.push(run, min_bytes);
         self.bulk_delete = Some(Arc::new(bulk));
+    }
+
+    /// Adds a run to the last bulk delete.
+    pub(crate) fn extend_bulk_delete(&mut self, run: Run) {
+        let bulk = self.bulk_delete.as_mut().expect("there is a bulk delete");
+        self.bytes += Arc::make_mut(bulk).push(run, 0);
     }
 
     /// The bulk deletes, newest first.
@@ -142,11 +148,11 @@ impl Table {
     /// The same without the bulk delete and what is beneath it.
     pub(crate) fn own_bytes(&self) -> usize {
         let bulk = self.bulk_delete.as_ref();
-        self.bytes - bulk.map_or(0, |bulk| bulk.below.bytes + bulk.keys.bytes())
+        self.bytes - bulk.map_or(0, |bulk| bulk.below.bytes + bulk.bytes)
     }
 
     /// The approximate size of the rows that a flush writes.
     pub(crate) fn row_bytes(&self) -> u64 {
-        self.bytes as u64 + self.bulk_deletes().map(|bulk| bulk.keys.row_bytes()).sum::<u64>()
+        self.bytes as u64 + self.bulk_deletes().map(|bulk| bulk.row_bytes).sum::<u64>()
     }
 }

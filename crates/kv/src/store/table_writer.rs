@@ -23,6 +23,9 @@ use crate::store::writer::{BATCH_BYTES, Writer};
 /// Rows of `keys` are handed to redb this many at a time.
 const DUE_ROWS: usize = 4096;
 
+/// The rows of a bulk delete are derived in portions of this size, or of that of a flush if it is smaller.
+const PORTION_BYTES: usize = 2 << 20;
+
 /// See the module.
 pub(super) struct TableWriter<'a> {
     pub txn: &'a WriteTransaction,
@@ -39,16 +42,25 @@ pub(super) struct TableWriter<'a> {
 }
 
 impl TableWriter<'_> {
-    /// Writes a table whose rows override those of `view`, with its bulk deletes.
-    pub fn write_table(&mut self, table: &Table, view: &View) -> io::Result<()> {
+    /// Writes a table whose rows override those of `view`, with its bulk deletes. It asks `may_continue` before each
+    /// portion of those, and returns whether it has written everything.
+    pub fn write_table(
+        &mut self,
+        table: &Table,
+        view: &View,
+        may_continue: impl Fn() -> io::Result<bool>,
+    ) -> io::Result<bool> {
         for active in Vec::from_iter(table.stack()).into_iter().rev() {
             let frozen = None;
             if let Some((deleted, _)) = (Layers { active, frozen, view }).after_bulk_delete() {
                 let bulk = deleted.bulk;
                 // Adding to the rows that wait copies them all. Writing them out may cost a page for each. The first
                 // is cheaper for few portions, and the second for many.
-                let is_direct = bulk.keys.row_bytes() / 4 >= self.state.recent.memory().1 as u64;
-                for portion in deleted.portions()? {
+                let is_direct = bulk.row_bytes / 4 >= self.state.recent.memory().1 as u64;
+                for portion in deleted.portions(PORTION_BYTES.min(self.options.flush_bytes)) {
+                    if !may_continue()? {
+                        return Ok(false);
+                    }
                     let portion = portion?;
                     self.write_all_but_keys(&portion)?;
                     if is_direct {
@@ -62,7 +74,7 @@ impl TableWriter<'_> {
             self.write_all_but_keys(active)?;
             self.write_keys(&active.keys)?;
         }
-        Ok(())
+        Ok(true)
     }
 
     pub fn write_all_but_keys(&mut self, table: &Table) -> io::Result<()> {

@@ -3,6 +3,7 @@
 //! table overrides the frozen one, which overrides the view. Either table may lie on a bulk delete, whose rows are
 //! [derived](deleted).
 
+mod cascaded;
 mod changes;
 mod count;
 mod deleted;
@@ -33,7 +34,7 @@ use crate::store::row::{Attached, Change, Changes, Keys, Leases, OnDisk, Row, Su
 use crate::store::spans::Spans;
 use crate::store::table::Table;
 use deleted::Tombstones;
-pub(crate) use deleted::{Deleted, DerivedRows};
+pub(crate) use deleted::{Boxed, Deleted, DerivedRows};
 
 /// Why the store could not be read. If the cause is damage, the view has [recorded](FirstDamage) it.
 #[derive(Debug, Error)]

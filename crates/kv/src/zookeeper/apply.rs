@@ -174,12 +174,9 @@ impl Kv {
     pub(crate) fn end_session(&mut self, lease: i64) -> Result<(), Unreadable> {
         let session = must_read(self.tree().session(lease))?;
         self.writers.remove(&lease);
-        let keys = self.attached(lease)?;
-        let mut transaction = Transaction::begin(self);
-        for path in keys.iter().filter_map(|key| rows::path_of(key)) {
-            transaction.remove(&path)?;
-        }
-        let mut writes = transaction.commit(0)?;
+        let end = self.announce_end(lease)?;
+        let mut writes = Writes::begin(self, 0);
+        writes.cascade(Box::new(end))?;
         if session.is_some() {
             writes.delete(rows::session_key(lease))?;
         }

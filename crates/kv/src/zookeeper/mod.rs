@@ -10,11 +10,13 @@
 //! | `rows` | The keys and values in the store |
 //! | `command`, `codec`, `effect` | Commands, their encoding, and what they report |
 //! | `apply`, `transaction` | The rules for sessions, and for nodes |
+//! | `session_end`, `change_sink` | The rows and the effects of a session's end, in bounded memory |
 //! | `tree`, `listings` | Reads, and a cache for directories with many deleted children |
 //! | [`import`] | The rows of a tree that comes from ZooKeeper |
 
 mod acl;
 mod apply;
+mod change_sink;
 mod codec;
 mod command;
 mod effect;
@@ -23,11 +25,13 @@ mod listings;
 mod node;
 pub mod path;
 pub(crate) mod rows;
+mod session_end;
 pub(crate) mod transaction;
 mod tree;
 
 pub use acl::{Acl, AclEntry, Id, permission};
 pub(crate) use apply::Writers;
+pub(crate) use change_sink::ChangeSink;
 pub use command::{Attach, Batch, Command, Op, Writer};
 pub use effect::{Change, ChangeKind, Effect, ErrorCode, Failure, OpResult, Refusal};
 pub(crate) use listings::Listings;

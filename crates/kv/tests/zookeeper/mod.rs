@@ -5,6 +5,7 @@ mod formats;
 mod isolation;
 mod keyspaces;
 mod listings;
+mod session_ends;
 mod sessions;
 
 use bytes::Bytes;

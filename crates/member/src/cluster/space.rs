@@ -3,6 +3,7 @@
 //! stays until an operator clears it, which works here, too. The leader clears the alarms of removed members.
 
 pub(crate) mod full_disk;
+mod tombstones;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -14,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::Cluster;
 use crate::Lifecycle;
+use tombstones::Exemption;
 
 /// The pause before another try to raise or to clear the alarm.
 const RETRY: Duration = Duration::from_secs(1);
@@ -61,7 +63,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let (mut own, mut was_ready) = (false, false);
     let mut lifecycle = cluster.gate.lifecycle.clone();
     let mut enough_since = None;
-    let mut shrunk = None;
+    let (mut shrunk, mut exemption) = (None, Exemption::default());
     loop {
         if status.borrow_and_update().stopping {
             return;
@@ -72,7 +74,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let alarms = listed.unwrap_or_default();
         clear_alarms_of_removed(&cluster, &alarms).await;
         let is_raised = alarms.contains(&own_alarm(&cluster));
-        let room = room(&cluster, is_raised, &mut shrunk).await;
+        let room = room(&cluster, is_raised, &mut shrunk, &mut exemption).await;
         let is_full = cluster.member.disk_full();
         let at_quota = matches!(room, Room::Little | Room::None);
         cluster.gate.disks.store_checked(is_full, at_quota);
@@ -155,45 +157,52 @@ async fn clear_alarms_of_removed(cluster: &Cluster, alarms: &[Alarm]) {
 
 /// Checks how much room the quota leaves. If free space in the store's file takes up the quota, the store is told to
 /// give it back to the disk.
-async fn room(cluster: &Cluster, is_raised: bool, shrunk: &mut Option<Shrunk>) -> Room {
+async fn room(
+    cluster: &Cluster,
+    is_raised: bool,
+    shrunk: &mut Option<Shrunk>,
+    exemption: &mut Exemption,
+) -> Room {
     let Some(quota) = cluster.options.quota else {
         return Room::Plenty;
     };
-    let (last, is_full) = (*shrunk, cluster.member.disk_full());
-    let size = cluster.node().local(move |machine| {
-        let kv = machine.kv();
-        let Size { total, in_use } = kv.size();
-        // The store's file keeps free space for later writes. This close to the quota, that space costs the
-        // cluster its writes, or soon will.
-        let would_help = match is_raised {
-            true => {
-                // Before the compaction has ended, a part of what it frees would stay.
-                kv.physically_compacted(kv.compacted_revision())
-                    && total >= percent(quota, 98)
-                    && in_use < percent(quota, 90)
-                    && last.is_none_or(|last| in_use < last.in_use)
-            }
-            false => total >= percent(quota, 90) && in_use < total / 2,
-        };
-        let shrinks = would_help && !is_full && last.is_none_or(|last| last.at.elapsed() >= SHRINK_EVERY);
-        if shrinks {
-            kv.defragment();
-        }
-        (total, shrinks.then_some(in_use))
-    });
-    match size.await {
-        Ok((_, Some(in_use))) => {
-            tracing::info!(
-                "the store is near --quota-backend-bytes and has much unused space: defragmenting"
-            );
+    let Some((Size { total, in_use }, is_compacted)) = exemption.counted_size(cluster, quota).await else {
+        return Room::Little;
+    };
+    // The store's file keeps free space for later writes. This close to the quota, that space costs the
+    // cluster its writes, or soon will.
+    let would_help = if is_raised {
+        // Before the compaction has ended, a part of what it frees would stay.
+        is_compacted
+            && total >= percent(quota, 98)
+            && in_use < percent(quota, 90)
+            && shrunk.is_none_or(|last| in_use < last.in_use)
+    } else {
+        total >= percent(quota, 90) && in_use < total / 2
+    };
+    if would_help
+        && !cluster.member.disk_full()
+        && shrunk.is_none_or(|last| last.at.elapsed() >= SHRINK_EVERY)
+    {
+        tracing::info!("the store is near --quota-backend-bytes and has much unused space: defragmenting");
+        if cluster
+            .node()
+            .local(|machine| machine.kv().defragment())
+            .await
+            .is_ok()
+        {
             let at = Instant::now();
             *shrunk = Some(Shrunk { at, in_use });
-            Room::Little
         }
-        Ok((total, None)) if total >= quota => Room::None,
-        Ok((total, None)) if total + MARGIN < percent(quota, 98) => Room::Plenty,
-        Ok((total, None)) if total < percent(quota, 98) => Room::Enough,
-        _ => Room::Little,
+        Room::Little
+    } else if total >= quota {
+        Room::None
+    } else if total + MARGIN < percent(quota, 98) {
+        Room::Plenty
+    } else if total < percent(quota, 98) {
+        Room::Enough
+    } else {
+        Room::Little
     }
 }
 

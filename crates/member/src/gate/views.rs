@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use bytes::Bytes;
 use quorate_kv::reserved::Limit;
 use quorate_kv::zookeeper::Tree;
 use quorate_kv::{Kv, ListError, ReadView};
@@ -149,21 +148,6 @@ impl Permit<'_> {
         let turn = self.gate.workers.turn(kind).await;
         let view = self.store().read(true, Kv::read_view).await?;
         Ok(turn.run(move || read(&view)).await??)
-    }
-
-    /// The keys of a lease in this member's state; `None` if there is no such lease. Only many keys wait for a worker.
-    pub async fn lease_keys(&self, id: i64) -> Result<Option<Vec<Bytes>>, Error> {
-        let few = self.store().read_on_node(true, move |kv| {
-            let view = kv.read_view();
-            let (_, next) = view.leased_keys((id, Bytes::new()), SMALL.rows)?;
-            next.is_none_or(|(lease, _)| lease != id)
-                .then(|| view.lease_keys(id))
-                .transpose()
-        });
-        match few.await?? {
-            Some(keys) => Ok(keys),
-            None => self.read_view(Work::Whole, move |view| view.lease_keys(id)).await,
-        }
     }
 
     /// A view of this member's state, once there is memory for it.

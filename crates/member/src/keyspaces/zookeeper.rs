@@ -20,7 +20,7 @@ use crate::{Caller, Code, Common, Error};
 
 /// Follows the tree. It is called while the state machine is locked, so it must be quick.
 pub trait TreeObserver: Send + Sync {
-    /// An entry with these effects was applied. No read has seen it yet.
+    /// An entry with these effects was applied. No read has seen it yet. The end of a large session takes several calls.
     fn applied(&self, effects: &[Effect]);
     /// A batch of entries has ended.
     fn batch_applied(&self);
@@ -54,6 +54,17 @@ impl Deref for ZooKeeper {
 pub(crate) struct Shared {
     /// Set if the server listens for ZooKeeper clients.
     pub observer: OnceLock<Arc<dyn TreeObserver>>,
+}
+
+impl Shared {
+    /// Passes on the effects that are too many to wait for the end of their entry.
+    pub fn follow_large_changes(self: Arc<Self>, kv: &Kv) {
+        kv.stream_zookeeper_changes(move |effects| {
+            if let Some(tree) = self.observer.get() {
+                tree.applied(effects);
+            }
+        });
+    }
 }
 
 impl ZooKeeper {

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
-use crate::support::{One, get, in_time, next, ok, put, refused, watch_on, with_lease};
+use crate::support::{One, get, in_time, next, ok, post, put, refused, watch_on, with_lease};
 
 fn grant(ttl: i64, id: i64) -> pb::LeaseGrantRequest {
     pb::LeaseGrantRequest { ttl, id }
@@ -65,6 +65,29 @@ async fn a_renewal_returns_the_ttl_and_zero_for_a_missing_lease() {
     assert!((55..=60).contains(&left.ttl), "{}", left.ttl);
     let missing = ok(lease.lease_time_to_live(question(99))).await;
     assert_eq!((missing.ttl, missing.granted_ttl), (-1, 0));
+}
+
+#[tokio::test]
+async fn many_keys_of_a_lease_are_streamed_as_one_message() {
+    let one = One::start().await;
+    let (mut kv, mut lease) = (one.kv(), one.lease());
+    for (id, count, length) in [(4, 64, 3), (3, 65, 3), (2, 1, 5000), (1, 50, 60_000)] {
+        ok(lease.lease_grant(grant(600, id))).await;
+        let keys = Vec::from_iter((0..count).map(|n| format!("{id}/{n:0length$}")));
+        for key in &keys {
+            ok(kv.put(with_lease(id, put(key, "value")))).await;
+        }
+        let grpc = ok(lease.lease_time_to_live(pb::LeaseTimeToLiveRequest { id, keys: true })).await;
+        let request = format!(r#"{{"ID":{id},"keys":true}}"#);
+        let (_, text) = post(one.address, "/v3/lease/timetolive", &request).await;
+        let json: pb::LeaseTimeToLiveResponse =
+            quorate_proto::json::decode(text.as_bytes()).expect("a response");
+        assert!(quorate_proto::json::encode(&json) == text.as_bytes());
+        for left in [grpc, json] {
+            assert_eq!((left.id, left.granted_ttl), (id, 600));
+            assert!(left.ttl > 0 && left.keys == keys, "lease {id}");
+        }
+    }
 }
 
 /// A client with many leases renews them all at once, and does so several times before it has a response.

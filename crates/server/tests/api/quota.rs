@@ -57,3 +57,43 @@ async fn without_a_quota_the_limit_is_that_of_the_disk() {
     let quota = status.db_size_quota;
     assert!((status.db_size..=whole_disk).contains(&quota), "{quota}");
 }
+
+#[tokio::test]
+async fn the_tombstones_of_the_compacted_revision_do_not_count() {
+    const QUOTA: i64 = 2 << 20;
+    let one = One::start_with(|config| config.quota = Some(QUOTA as u64)).await;
+    let (mut kv, mut maintenance) = (one.kv(), one.maintenance());
+    let mut written = 0;
+    while kv.put(put(&format!("k{written:010000}"), "")).await.is_ok() {
+        written += 1;
+        assert!(written < 5000, "the quota has no effect");
+    }
+    let all = pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    };
+    let compaction = |header: Option<pb::ResponseHeader>| pb::CompactionRequest {
+        revision: header.expect("a header").revision,
+        physical: true,
+    };
+    let deleted = ok(kv.delete_range(all)).await;
+    ok(kv.compact(compaction(deleted.header))).await;
+    ok(maintenance.defragment(pb::DefragmentRequest {})).await;
+    let mut size = async || ok(maintenance.status(pb::StatusRequest {})).await.db_size;
+    assert!(size().await > QUOTA);
+    let pause = || tokio::time::sleep(Duration::from_millis(100));
+    in_time(async {
+        while kv.put(put("k", "")).await.is_err() {
+            pause().await;
+        }
+        // The next compaction removes them, and their space raises no alarm while it is returned.
+        let last = ok(kv.put(put("k", ""))).await;
+        ok(kv.compact(compaction(last.header))).await;
+        while size().await > QUOTA / 2 {
+            pause().await;
+        }
+        ok(kv.put(put("k", ""))).await;
+    })
+    .await;
+}

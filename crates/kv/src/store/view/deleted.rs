@@ -1,19 +1,20 @@
 //! Derives the rows of a [`BulkDelete`] from the layers below it.
 
+use std::collections::BTreeMap;
 use std::ops::{Bound, RangeBounds};
 
 use bytes::Bytes;
 
+use super::cascaded::Cascaded;
 use super::{Bounds, Found, Layers, ReadError, Slot};
-use crate::store::bulk_delete::{BulkDelete, Scope};
+use crate::store::bulk_delete::{BulkDelete, Run, RunKind};
+use crate::store::cascade::Write;
 use crate::store::chain::Place;
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, Leases, Row};
 use crate::store::table::Table;
 
-/// A portion has about this many bytes.
-const PORTION_BYTES: usize = 2 << 20;
-
-type Boxed<'a, T> = Box<dyn Iterator<Item = Result<T, ReadError>> + Send + Sync + 'a>;
+/// Items that are read from the store.
+pub(crate) type Boxed<'a, T> = Box<dyn Iterator<Item = Result<T, ReadError>> + Send + Sync + 'a>;
 
 /// The rows of a table after a bulk delete.
 pub(crate) type DerivedRows<'a, R> = Boxed<'a, Found<'a, R>>;
@@ -32,7 +33,7 @@ pub(crate) enum Tombstones {
 pub(crate) struct Deleted<'a> {
     pub(crate) bulk: &'a BulkDelete,
     /// The state before it.
-    pub(super) below: Layers<'a>,
+    pub(crate) below: Layers<'a>,
     pub(super) tombstones: Tombstones,
 }
 
@@ -42,24 +43,27 @@ impl<'a> Layers<'a> {
     #[inline]
     pub(crate) fn as_of(mut self, bound: Place) -> Layers<'a> {
         while let Some((deleted, _)) = self.after_bulk_delete()
-            && deleted.bulk.first > bound
+            && deleted.bulk.first_run().first > bound
         {
             self = deleted.below;
         }
         self
     }
 
-    /// The place of a key's latest change. For a key that a bulk delete has removed, it is the first place of that
-    /// delete, which is much quicker to find.
-    pub(crate) fn approximate_place(self, key: &Bytes) -> Result<Option<Place>, ReadError> {
-        if !self.has_bulk_delete() {
-            return Ok(self.get::<Keys>(key)?.map(|latest| latest.at));
+    /// The place of a key's latest change. For a key that a bulk delete has removed by `revision`, it may be another
+    /// place of that delete, which is much quicker to find.
+    pub(crate) fn approximate_place(self, key: &Bytes, revision: i64) -> Result<Option<Place>, ReadError> {
+        if self.has_bulk_delete() {
+            let key = Bound::Included(key.clone());
+            let row = self
+                .rows::<Keys>(&(key.clone(), key), Tombstones::Unplaced)?
+                .next();
+            let place = row.map(|row| row?.summary()).transpose()?.map(|row| row.at);
+            if place.is_none_or(|place| place.0 <= revision) {
+                return Ok(place);
+            }
         }
-        let key = Bound::Included(key.clone());
-        let row = self
-            .rows::<Keys>(&(key.clone(), key), Tombstones::Unplaced)?
-            .next();
-        row.map(|row| Ok(row?.summary()?.at)).transpose()
+        Ok(self.get::<Keys>(key)?.map(|latest| latest.at))
     }
 
     /// The state after the newest bulk delete, if there is one, and the frozen table if that has rows above it.
@@ -87,67 +91,59 @@ impl<'a> Layers<'a> {
 }
 
 impl<'a> Deleted<'a> {
-    /// The rows of the delete itself, in tables of bounded size.
-    pub(crate) fn portions(self) -> Result<impl Iterator<Item = Result<Table, ReadError>>, ReadError> {
-        let mut deletions = self.deletions(0)?.peekable();
-        Ok(std::iter::from_fn(move || {
-            deletions.peek()?;
+    /// The rows of the delete itself, in tables of about `max_bytes`.
+    pub(crate) fn portions(self, max_bytes: usize) -> impl Iterator<Item = Result<Table, ReadError>> {
+        let mut writes = self.writes((Bound::Unbounded, Bound::Unbounded)).peekable();
+        std::iter::from_fn(move || {
+            writes.peek()?;
             let mut table = Table::default();
-            while table.bytes() < PORTION_BYTES
-                && let Some(deletion) = deletions.next()
+            while table.bytes() <= max_bytes
+                && let Some(write) = writes.next()
             {
-                let (place, key, latest) = match deletion {
-                    Ok(deletion) => deletion,
+                let (place, Write { key, put, latest }) = match write {
+                    Ok(write) => write,
                     Err(error) => return Some(Err(error)),
                 };
-                table.attach(&key, latest.lease, 0);
-                table.put_change(place, key, None, Some(latest));
+                let lease = latest.as_ref().map_or(0, |latest| latest.lease);
+                table.attach(&key, lease, put.as_ref().map_or(0, |put| put.lease));
+                table.put_change(place, key, put, latest);
             }
             Some(Ok(table))
-        }))
+        })
     }
 
     pub(crate) fn keys(self, bounds: &Bounds<Bytes>) -> Result<DerivedRows<'a, Keys>, ReadError> {
-        // The number of the next deleted key. It is looked up for the first one only.
-        let mut next = (self.tombstones == Tombstones::Unplaced).then_some(0);
         let rows = self.below.rows::<Keys>(bounds, self.tombstones)?;
+        if let Some(cascaded) = Cascaded::of(self.bulk.first_run(), self.below) {
+            return cascaded.keys(rows, bounds);
+        }
+        // The number of each run's next key. It is looked up for the first one only.
+        let mut next = BTreeMap::new();
         Ok(Box::new(rows.map(move |row| {
             let row = row?;
-            let summary = row.summary()?;
-            if summary.version == 0 || !self.bulk.scope.includes(&row.key, summary.lease) {
+            let existing = Some(row.summary()?).filter(|summary| summary.version != 0);
+            let Some(run) = existing.and_then(|summary| self.bulk.run_of(&row.key, summary.lease)) else {
                 return Ok(row);
-            }
-            let number = next.map_or_else(|| self.number_of(&row.key), Ok)?;
-            next = Some(number + 1);
-            let place = self.place(number);
+            };
+            let number = match next.get(&run.first) {
+                Some(number) => *number,
+                None if self.tombstones == Tombstones::Unplaced => 0,
+                None => self.number_of(run, &row.key)?,
+            };
+            next.insert(run.first, number + 1);
+            let place = run.place(number);
             let (chain, _) = Latest::follow(Some(row.value()?), place);
             Ok(derived(row.key, Latest::of(place, None, chain)))
         })))
     }
 
     pub(crate) fn changes(self, bounds: &Bounds<Place>) -> Result<DerivedRows<'a, Changes>, ReadError> {
-        let (first, last) = (self.bulk.first, self.place(self.bulk.keys.count - 1));
-        let earlier = self.below.range::<Changes>(bounds)?;
-        let start = match bounds.0 {
-            Bound::Included(start) => start.max(first),
-            Bound::Excluded(before) if before >= last => return Ok(Box::new(earlier)),
-            Bound::Excluded(before) if before >= first => (before.0, before.1 + 1),
-            Bound::Excluded(_) | Bound::Unbounded => first,
-        };
-        if start > last || !bounds.contains(&start) {
-            return Ok(Box::new(earlier));
-        }
-        let bounds = *bounds;
-        let own = self
-            .deletions(start.1 - first.1)?
-            .take_while(move |row| row.as_ref().map_or(true, |(place, ..)| bounds.contains(place)))
-            .map(|row| {
-                let (place, key, latest) = row?;
-                let (_, links) = Latest::follow(Some(latest), place);
-                let put = None;
-                Ok(derived(place, Change { key, put, links }))
-            });
-        Ok(Box::new(earlier.chain(own)))
+        let own = self.writes(*bounds).map(|write| {
+            let (place, Write { key, put, latest }) = write?;
+            let (_, links) = Latest::follow(latest, place);
+            Ok(derived(place, Change { key, put, links }))
+        });
+        Ok(Box::new(self.below.range::<Changes>(bounds)?.chain(own)))
     }
 
     pub(crate) fn leases(self, bounds: &Bounds<i64>) -> Result<DerivedRows<'a, Leases>, ReadError> {
@@ -162,11 +158,11 @@ impl<'a> Deleted<'a> {
         let mut next = move || {
             while let Some(row) = rows.as_mut().and_then(Iterator::next).transpose()? {
                 let (lease, key) = &row.key;
-                if !self.bulk.scope.includes(key, *lease) {
+                let Some(until) = self.bulk.detaches_until(*lease, key) else {
                     return Ok(Some(row));
-                }
+                };
                 // Millions of deleted rows may follow.
-                let from = self.bulk.scope.next_attached(*lease, key);
+                let from = Some((*lease, until));
                 let from = from.filter(|from| (Bound::Unbounded, end.as_ref()).contains(from));
                 let rest = from.map(|from| {
                     self.below
@@ -179,14 +175,40 @@ impl<'a> Deleted<'a> {
         Ok(Box::new(std::iter::from_fn(move || next().transpose())))
     }
 
-    fn place(self, number: u32) -> Place {
-        (self.bulk.first.0, self.bulk.first.1 + number)
+    /// The changes of all runs within the bounds.
+    fn writes(self, (start, end): Bounds<Place>) -> impl Iterator<Item = Result<(Place, Write), ReadError>> {
+        let is_wanted = move |place: &Place| (Bound::Unbounded, end).contains(place);
+        let runs = self
+            .bulk
+            .runs_from(start)
+            .take_while(move |run| is_wanted(&run.first));
+        runs.flat_map(move |run| {
+            let number = match start {
+                Bound::Included(start) if start >= run.first => start.1 - run.first.1,
+                Bound::Excluded(before) if before >= run.first => before.1 - run.first.1 + 1,
+                _ => 0,
+            };
+            let writes = match Cascaded::of(run, self.below) {
+                Some(cascaded) => cascaded.writes(number),
+                None => self.deletions(run, number),
+            };
+            let mut writes = writes.unwrap_or_else(|error| Box::new(std::iter::once(Err(error))));
+            let places = (number..run.keys.count).map(|number| run.place(number));
+            places.take_while(is_wanted).map(move |place| {
+                Ok((
+                    place,
+                    writes
+                        .next()
+                        .ok_or_else(|| self.below.view.lacks_change(place))??,
+                ))
+            })
+        })
     }
 
-    /// How many keys were deleted before this deleted key.
-    fn number_of(self, key: &Bytes) -> Result<u32, ReadError> {
-        let (indexed, number) = self.bulk.keys.before_key(key);
-        for (number, found) in (*number..).zip(self.keys_from(indexed)?) {
+    /// How many keys a run has deleted before this deleted key.
+    fn number_of(self, run: &Run, key: &Bytes) -> Result<u32, ReadError> {
+        let (indexed, number) = run.keys.before_key(key);
+        for (number, found) in (*number..).zip(self.keys_from(run, indexed)?) {
             if found?.0 == key {
                 return Ok(number);
             }
@@ -197,12 +219,12 @@ impl<'a> Deleted<'a> {
             .inconsistent("a key is missing from the range or lease that it belongs to"))
     }
 
-    /// The deletions from this number on: the place of each, its key, and the key's row before it.
-    fn deletions(self, number: u32) -> Result<Boxed<'a, (Place, Bytes, Latest)>, ReadError> {
-        let (indexed, first) = self.bulk.keys.before_number(number);
-        let keys = (*first..self.bulk.keys.count).zip(self.keys_from(indexed)?);
+    /// The deletions of a run from this number on.
+    fn deletions(self, run: &Run, number: u32) -> Result<Boxed<'a, Write>, ReadError> {
+        let (indexed, first) = run.keys.before_number(number);
+        let keys = (*first..).zip(self.keys_from(run, indexed)?);
         let wanted = keys.filter(move |(at, found)| *at >= number || found.is_err());
-        Ok(Box::new(wanted.map(move |(at, found)| {
+        Ok(Box::new(wanted.map(move |(_, found)| {
             let (key, latest) = found?;
             let latest = match latest {
                 Some(latest) => latest,
@@ -211,34 +233,32 @@ impl<'a> Deleted<'a> {
                     .get::<Keys>(&key)?
                     .ok_or_else(|| self.below.view.inconsistent("a key of a lease is missing"))?,
             };
-            Ok((self.place(at), key, latest))
+            let (put, latest) = (None, Some(latest));
+            Ok(Write { key, put, latest })
         })))
     }
 
-    /// The deleted keys from this one on, with their rows if those were read to find them.
-    fn keys_from(self, from: &Bytes) -> Result<Boxed<'a, (Bytes, Option<Latest>)>, ReadError> {
-        let scope = &self.bulk.scope;
-        Ok(match scope {
-            Scope::Range { bounds, .. } => {
-                let bounds = (Bound::Included(from.clone()), bounds.1.clone());
-                let rows = self.below.rows::<Keys>(&bounds, Tombstones::Unplaced)?;
-                let if_deleted = |row: Found<'_, Keys>| {
-                    let latest = row.value()?;
-                    let is_deleted = !latest.is_tombstone() && scope.includes(&row.key, latest.lease);
-                    Ok(is_deleted.then_some((row.key, Some(latest))))
-                };
-                Box::new(rows.filter_map(move |row| row.and_then(if_deleted).transpose()))
-            }
-            Scope::Lease(id) => {
-                let bounds = Attached::bounds(*id, from.clone());
-                let rows = self.below.range::<Attached>(&bounds)?;
-                Box::new(rows.map(|row| Ok((row?.key.1, None))))
-            }
-        })
+    /// The keys of a run from this one on, with their rows if those were read to find them.
+    fn keys_from(self, run: &Run, from: &Bytes) -> Result<Boxed<'a, (Bytes, Option<Latest>)>, ReadError> {
+        let (from, last) = (from.clone(), Bytes::copy_from_slice(run.keys.last_key()));
+        if let RunKind::Lease(id) = run.kind {
+            let bounds = (Bound::Included((id, from)), Bound::Included((id, last)));
+            let rows = self.below.range::<Attached>(&bounds)?;
+            return Ok(Box::new(rows.map(|row| Ok((row?.key.1, None)))));
+        }
+        let bounds = (Bound::Included(from), Bound::Included(last));
+        let rows = self.below.rows::<Keys>(&bounds, Tombstones::Unplaced)?;
+        let if_deleted = |row: Found<'_, Keys>| {
+            let latest = row.value()?;
+            Ok((!latest.is_tombstone()).then_some((row.key, Some(latest))))
+        };
+        Ok(Box::new(
+            rows.filter_map(move |row| row.and_then(if_deleted).transpose()),
+        ))
     }
 }
 
-fn derived<'a, R: Row>(key: R::Key, value: R::Value) -> Found<'a, R> {
+pub(super) fn derived<'a, R: Row>(key: R::Key, value: R::Value) -> Found<'a, R> {
     let value = Slot::Derived(Box::new(value));
     Found { key, value }
 }

@@ -4,7 +4,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_base::Term;
 use quorate_env::HashMap;
 use quorate_kv::consul::Command;
@@ -25,8 +24,11 @@ const MAX_PAUSE: Duration = Duration::from_secs(1);
 /// The size of the keys in one command.
 const COMMAND_BYTES: usize = 32 << 10;
 
-/// When each delay ends, by its key and revision.
-type Deadlines = HashMap<(Bytes, i64), Instant>;
+/// Delays are read in pages of this size.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// When delays end, by their revision and length. All those of one session share an entry.
+type Deadlines = HashMap<(i64, u64), Instant>;
 
 /// Runs until the server ends.
 pub(crate) async fn run(consul: Arc<Consul>) {
@@ -54,7 +56,7 @@ impl LeaderJob for Delays<'_> {
             return tokio::time::sleep(RETRY).await;
         }
         // Followers are notified of new delays too, so this need not watch for a change of leader.
-        let new_delays = self.consul.state.waiters.new_delays.notified();
+        let new_delays = self.consul.state.new_delays.notified();
         match self.deadlines.values().min() {
             Some(next) => drop(tokio::time::timeout_at(*next, new_delays).await),
             None => new_delays.await,
@@ -74,33 +76,39 @@ impl LeaderJob for Delays<'_> {
 
 async fn end_due(consul: &Consul, deadlines: &mut Deadlines) -> Result<(), Error> {
     let permit = consul.gate.admit_local(&ANONYMOUS).await?;
-    let search = permit.scan_reserved(|view| {
-        let started = Instant::now();
-        Ok((view.consul(None).delays()?, started.elapsed()))
-    });
-    let (delays, searched) = search.await?;
-    let (now, known) = (Instant::now(), std::mem::take(deadlines));
-    let mut due = Vec::new();
-    for (key, delay) in delays {
-        let id = (key, delay.revision);
-        let deadline = known
-            .get(&id)
-            .copied()
-            .unwrap_or(now + Duration::from_millis(delay.millis));
-        if deadline <= now {
-            due.push(id.clone());
-        }
-        deadlines.insert(id, deadline);
-    }
     let max_bytes = COMMAND_BYTES.min(consul.max_request_bytes() / 4);
-    for batch in batches(due, max_bytes, |(key, _)| key.len() + 12) {
-        consul
-            .propose_consul(permit, None, Command::EndDelays(batch.clone()))
-            .await?;
-        for id in &batch {
-            deadlines.remove(id);
+    let (mut from, mut searched, mut pending) = (Vec::new(), Duration::ZERO, Deadlines::default());
+    loop {
+        let search = permit.scan_reserved(move |view| {
+            let started = Instant::now();
+            Ok((
+                view.consul(None).delays_from(&from, PAGE_BYTES)?,
+                started.elapsed(),
+            ))
+        });
+        let (delays, took) = search.await?;
+        searched += took;
+        let Some((last, _)) = delays.last() else { break };
+        from = [last, &[0][..]].concat();
+        let (now, mut due) = (Instant::now(), Vec::new());
+        for (key, delay) in delays {
+            let id = (delay.revision, delay.millis);
+            let deadline = *deadlines
+                .entry(id)
+                .or_insert(now + Duration::from_millis(delay.millis));
+            if deadline <= now {
+                due.push((key, delay.revision));
+            } else {
+                pending.insert(id, deadline);
+            }
+        }
+        for batch in batches(due, max_bytes, |(key, _)| key.len() + 12) {
+            consul
+                .propose_consul(permit, None, Command::EndDelays(batch))
+                .await?;
         }
     }
-    tokio::time::sleep_until(now + (searched * PAUSE_FACTOR).min(MAX_PAUSE)).await;
+    *deadlines = pending;
+    tokio::time::sleep((searched * PAUSE_FACTOR).min(MAX_PAUSE)).await;
     Ok(())
 }

@@ -11,11 +11,15 @@ use quorate_kv::lease::granted_ttl;
 use quorate_kv::{Access, AuthError, Command, Response, reserved};
 
 use crate::gate::Gate;
+use crate::gate::budget::UNACCOUNTED_BYTES;
 use crate::gate::permit::{Permit, Rows};
 use crate::gate::workers::Work;
 use crate::records::activity::{Client, Kind, Served};
 use crate::store::leases::{self, Remaining};
-use crate::{Caller, Error, Etcd, Reply};
+use crate::{Caller, Download, Error, Etcd, Reply};
+
+/// A lease with more keys than this streams them.
+const FEW_KEYS: usize = 64;
 
 impl Etcd {
     /// Grants a lease for `ttl` seconds, and returns its ID and the TTL granted, which may be longer. If `id`
@@ -85,18 +89,15 @@ impl Etcd {
         id: i64,
         keys: bool,
     ) -> Result<Option<Remaining>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        permit.check_user().await?;
-        if self.is_reserved_lease(id) {
-            return Ok(None);
-        }
-        let remaining = match leases::time_to_live(permit.store(), id).await? {
-            Some(remaining) if keys => remaining,
-            remaining => return Ok(remaining),
+        let remaining = match self.start_time_to_live(caller, id, keys).await? {
+            Some((remaining, Some(_))) => remaining,
+            complete => return Ok(complete.map(|(remaining, _)| remaining)),
         };
-        // This member lists the keys itself: they may not fit into a response of the leader.
-        permit.store().sync().await?;
-        let Some(keys) = permit.lease_keys(id).await? else {
+        let permit = self.gate.admit_local(caller).await?;
+        let Some(keys) = permit
+            .read_view(Work::Whole, move |view| view.lease_keys(id))
+            .await?
+        else {
             // The lease has been revoked in the meantime.
             return Ok(None);
         };
@@ -105,6 +106,42 @@ impl Etcd {
             auth.check_keys(who.as_ref(), Access::Read, key, &Bytes::new())?;
         }
         Ok(Some(Remaining { keys, ..remaining }))
+    }
+
+    /// Like [`lease_time_to_live`](Etcd::lease_time_to_live), but many keys are left to a download. That fails with
+    /// `LeaseNotFound` if the lease ends before it begins.
+    #[doc(hidden)]
+    pub async fn start_time_to_live(
+        &self,
+        caller: &Caller,
+        id: i64,
+        keys: bool,
+    ) -> Result<Option<(Remaining, Option<Box<Download>>)>, Error> {
+        let permit = self.gate.admit(caller).await?;
+        permit.check_user().await?;
+        if self.is_reserved_lease(id) {
+            return Ok(None);
+        }
+        let remaining = match leases::time_to_live(permit.store(), id).await? {
+            Some(remaining) if keys => remaining,
+            remaining => return Ok(remaining.map(|remaining| (remaining, None))),
+        };
+        // This member lists the keys itself: they may not fit into a response of the leader.
+        permit.store().sync().await?;
+        let found = permit.read(true, Rows::OnDisk, move |kv, who| {
+            kv.check_lease_keys(who, Access::Read, id)?;
+            let (page, next) = kv.read_view().leased_keys((id, Bytes::new()), FEW_KEYS)?;
+            let own = page.into_iter().chain(next).filter(|(lease, _)| *lease == id);
+            let mut keys = Vec::from_iter(own.map(|(_, key)| key));
+            let is_complete =
+                keys.len() <= FEW_KEYS && keys.iter().map(Bytes::len).sum::<usize>() <= UNACCOUNTED_BYTES;
+            keys.truncate(if is_complete { FEW_KEYS } else { 1 });
+            Ok(kv.lease(id)?.map(|_| (keys, is_complete)))
+        });
+        Ok(found.await?.map(|(mut keys, is_complete)| {
+            let download = (!is_complete).then(|| Download::of_lease(self, caller, id, keys.remove(0)));
+            (Remaining { keys, ..remaining }, download)
+        }))
     }
 
     /// The IDs of all leases.

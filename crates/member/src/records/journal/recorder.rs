@@ -125,7 +125,9 @@ impl Recorder {
         }
         match effects {
             [] => self.report_keys(kv, command),
-            effects if effects.len() as u64 >= MASS_DELETE => self.report_nodes(effects),
+            effects if effects.len() as u64 >= MASS_DELETE || kv.streamed_deletions().is_some() => {
+                self.report_nodes(kv, effects)
+            }
             _ => {}
         }
     }
@@ -168,14 +170,17 @@ impl Recorder {
     }
 
     /// Counts nodes and not their rows. An entry may have many revisions, each of which is judged alone.
-    fn report_nodes(&self, effects: &[Effect]) {
+    fn report_nodes(&self, kv: &Kv, effects: &[Effect]) {
         let deleted = effects.iter().filter_map(|effect| match effect {
             Effect::Changed(change) if change.kind == ChangeKind::Deleted => Some(change),
             _ => None,
         });
         let session_ended = matches!(effects.last(), Some(Effect::Ended { .. }));
         for changes in Vec::from_iter(deleted).chunk_by(|a, b| a.zxid == b.zxid) {
-            if let Some((count, prefix)) = mass_delete(changes.iter().map(|change| (&change.path[..], 1))) {
+            let streamed = kv.streamed_deletions().into_iter();
+            let streamed = streamed.flat_map(|paths| [(paths.first, paths.count), (paths.last, 0)]);
+            let listed = changes.iter().map(|change| (&change.path[..], 1));
+            if let Some((count, prefix)) = mass_delete(streamed.chain(listed)) {
                 let revision = changes[0].zxid;
                 tracing::warn!(revision, count, %prefix, session_ended, "mass delete of ZooKeeper nodes");
                 let cause = if session_ended { " with their session" } else { "" };

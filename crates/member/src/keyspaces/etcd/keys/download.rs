@@ -31,7 +31,7 @@ use crate::gate::permit::Rows;
 use crate::gate::results::Written;
 use crate::gate::workers::{Work, Workers};
 use crate::limits::Limits;
-use crate::records::activity::Meter;
+use crate::records::activity::{Kind, Meter, Served};
 use crate::{Caller, Error, Etcd, Lifecycle};
 
 /// Chunks that wait for the front end.
@@ -70,6 +70,7 @@ pub(super) enum Source {
     /// The member has caught up as far as the read requires, so any later state will do.
     Range(Caller, RangeRequest),
     Txn(Caller, Arc<TxnRequest>),
+    LeaseKeys(Caller, i64),
     /// `None` only while it is dropped.
     Written(Option<Written>),
 }
@@ -132,6 +133,20 @@ impl Download {
     pub(super) fn new(etcd: &Etcd, source: Source, meter: Arc<Meter>) -> Box<Download> {
         let etcd = etcd.clone();
         Box::new(Download { etcd, source, meter })
+    }
+
+    /// The keys of a lease. They are recorded as a read of the `first` one.
+    pub(crate) fn of_lease(etcd: &Etcd, caller: &Caller, id: i64, first: Bytes) -> Box<Download> {
+        let range = RangeRequest {
+            key: first,
+            ..RangeRequest::default()
+        };
+        let meter = etcd.record_streamed(
+            &etcd.begin_request(Kind::Read),
+            caller,
+            Served::Range(&range, None),
+        );
+        Download::new(etcd, Source::LeaseKeys(caller.clone(), id), meter)
     }
 
     /// Waits for memory, then starts to read and encode the response.
@@ -201,7 +216,9 @@ impl Download {
         let admission = async {
             let view = match self.source {
                 Source::Written(_) => None,
-                Source::Range(..) | Source::Txn(..) => Some(budget.views.reserve(Lane::Large, pinned).await),
+                Source::Range(..) | Source::Txn(..) | Source::LeaseKeys(..) => {
+                    Some(budget.views.reserve(Lane::Large, pinned).await)
+                }
             };
             let response = budget.responses.reserve(Lane::Large, self.etcd.stream_bytes());
             (response.await, view)
@@ -221,6 +238,12 @@ impl Download {
                     .reserve(Lane::Small, min_memory(&etcd.gate.budget.limits));
                 (etcd.member.unless_stopping(small).await?, None)
             }
+        };
+        let reservation = match &self.source {
+            Source::Range(caller, _) | Source::Txn(caller, _) | Source::LeaseKeys(caller, _) => {
+                reservation.owned_by(etcd.gate.budget.claim(caller.address))
+            }
+            Source::Written(_) => reservation,
         };
         let open: Open = match &self.source {
             Source::Range(caller, range) => {
@@ -243,6 +266,16 @@ impl Download {
                 });
                 let (view, txn) = view.await?;
                 Box::new(move |cancelled| StreamedResponse::txn(view, &txn, cancelled))
+            }
+            &Source::LeaseKeys(ref caller, id) => {
+                let permit = etcd.gate.admit_local(caller).await?;
+                let view = permit.read(true, Rows::OnDisk, move |kv, who| {
+                    kv.lease(id)?.ok_or(quorate_kv::Error::LeaseNotFound)?;
+                    kv.check_lease_keys(who, Access::Read, id)?;
+                    Ok(kv.read_view())
+                });
+                let view = view.await?;
+                Box::new(move |_| Ok(StreamedResponse::lease_keys(view, id)))
             }
             Source::Written(written) => {
                 reached!("member.download.of_write");
@@ -278,7 +311,7 @@ impl Source {
     fn refusal(&self) -> Refusal {
         match self {
             Source::Written(_) => MemoryError::Applied,
-            Source::Range(..) | Source::Txn(..) => MemoryError::Response,
+            Source::Range(..) | Source::Txn(..) | Source::LeaseKeys(..) => MemoryError::Response,
         }
     }
 
