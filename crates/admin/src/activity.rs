@@ -112,6 +112,8 @@ records! {
         pub watchers: Vec<Watcher>,
         /// The clients with the most watchers.
         pub watching_clients: Vec<WatchingClient>,
+        /// The clients that hold the most memory on a member, if that is at least 1 MiB.
+        pub memory: Vec<ClientMemory>,
         /// Members whose activity is not included.
         pub missing: Vec<Missing>,
     }
@@ -139,6 +141,19 @@ records! {
         pub user: Option<String>,
         /// Requests per second.
         pub failures: f64,
+    }
+
+    /// The memory that one client holds on one member.
+    #[non_exhaustive]
+    ClientMemory {
+        /// The client's address.
+        pub client: Option<String>,
+        /// The member.
+        pub member: String,
+        /// The bytes of its requests and responses, plus an estimate for its connections and open calls.
+        pub bytes: u64,
+        /// Its open connections.
+        pub connections: u64,
     }
 
     /// The watchers of one client.

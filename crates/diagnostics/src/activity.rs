@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use quorate_admin::activity::{Activity as Report, Protocol, Top, Traffic, WatchingClient};
+use quorate_admin::activity::{Activity as Report, ClientMemory, Protocol, Top, Traffic, WatchingClient};
 use quorate_admin::cluster::Counters;
 use quorate_env::HashMap;
 use tokio::time::Instant;
@@ -14,6 +14,9 @@ use quorate_member::{Code, Error, Root};
 pub use quorate_member::LeaseOwner;
 pub use quorate_member::MAX_ROWS;
 pub use quorate_member::TreeClient;
+
+/// Clients with less memory are not reported.
+const MIN_REPORTED_BYTES: u64 = 1 << 20;
 
 /// The `limit` of a request, or `default` if it has none.
 ///
@@ -36,7 +39,7 @@ impl Diagnostics {
     ///
     /// # Errors
     /// If the member is stopping.
-    pub async fn activity_report(&self, _root: &Root, limit: usize) -> Result<Report, Error> {
+    pub async fn activity_report(&self, root: &Root, limit: usize) -> Result<Report, Error> {
         let limit = limit.min(MAX_ROWS);
         let (slowest, by_client) = self.handles.hub().survey_watchers(self.name(), limit).await?;
         let (synced, unsynced) = self.handles.hub().watchers();
@@ -50,7 +53,23 @@ impl Diagnostics {
         report.watcher_count = (synced + unsynced) as u64;
         report.watchers = slowest;
         report.watching_clients = self.watching_clients(by_client);
+        report.memory = self.client_memory(root, limit);
         Ok(report)
+    }
+
+    /// The clients that hold the most memory on this member.
+    #[doc(hidden)]
+    pub fn client_memory(&self, _root: &Root, limit: usize) -> Vec<ClientMemory> {
+        let rows = self.gate.budget.clients().into_iter().map(|usage| {
+            let mut row = ClientMemory::default();
+            row.client = usage.address.map(|address| address.to_string());
+            row.member = self.name().to_owned();
+            (row.bytes, row.connections) = ((usage.overhead + usage.data) as u64, usage.connections as u64);
+            row
+        });
+        rows.take_while(|row| row.bytes >= MIN_REPORTED_BYTES)
+            .take(limit)
+            .collect()
     }
 
     /// Like [`activity_report`](Diagnostics::activity_report), with the fields that version 0.1.2 has.
@@ -126,7 +145,10 @@ pub fn merge_reports(reports: &[Report], limit: usize) -> Report {
         merged.watcher_count += report.watcher_count;
         merged.slow_requests.extend_from_slice(&report.slow_requests);
         merged.watchers.extend_from_slice(&report.watchers);
+        merged.memory.extend_from_slice(&report.memory);
     }
+    merged.memory.sort_by_key(|client| Reverse(client.bytes));
+    merged.memory.truncate(limit);
     merged.slow_requests.sort_by_key(|slow| Reverse(slow.time));
     merged.slow_requests.truncate(limit);
     merged.watchers.sort_by_key(|watcher| Reverse(watcher.lag));

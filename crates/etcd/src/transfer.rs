@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::{Body, Frame, SizeHint};
-use quorate_replica::budget::{MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
+use quorate_replica::budget::{Claim, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
@@ -227,7 +227,7 @@ pub(crate) async fn reserve_message(api: &Api, length: usize) -> Result<Option<H
     }
     let memory = api.budget().reserve_result(RESPONSE_COPIES * length).await;
     Ok(Some(Held {
-        _memory: Arc::new(memory.map_err(status)?),
+        _memory: Arc::new(api.link.attribute(memory.map_err(status)?)),
     }))
 }
 
@@ -293,6 +293,7 @@ pub(crate) struct Outgoing<B> {
     /// Until the first frame is encoded.
     held: Option<(Held, Transfer)>,
     deadline: Option<Pin<Box<Sleep>>>,
+    _call: Claim,
 }
 
 impl<B> Outgoing<B> {
@@ -304,6 +305,7 @@ impl<B> Outgoing<B> {
             is_charged: true,
             held: None,
             deadline: None,
+            _call: Claim::default(),
         }
     }
 
@@ -316,6 +318,11 @@ impl<B> Outgoing<B> {
     /// For bytes that are accounted elsewhere.
     pub fn charged(self, is_charged: bool) -> Outgoing<B> {
         Outgoing { is_charged, ..self }
+    }
+
+    /// Counts the memory of the call until its response has ended.
+    pub fn of_call(self, _call: Claim) -> Outgoing<B> {
+        Outgoing { _call, ..self }
     }
 
     /// Ends a gRPC response with `DeadlineExceeded` at the deadline.
@@ -353,7 +360,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
             this.rest = match frame?.into_data() {
                 Ok(data) if this.is_charged && data.len() > UNACCOUNTED_BYTES => {
                     let charge = this.api.budget().charge_response(data.len());
-                    holding(data, charge)
+                    holding(data, this.api.link.attribute(charge))
                 }
                 Ok(data) => data,
                 Err(trailers) => return Poll::Ready(Some(Ok(trailers))),

@@ -84,6 +84,12 @@ impl Common {
         self.gate.workers.run(Work::Convert, work).await
     }
 
+    /// Completes when a request that the change at this revision has woken may continue. Such requests take turns.
+    #[doc(hidden)]
+    pub async fn wait_turn(&self, revision: i64) {
+        self.gate.wait_turn(revision).await;
+    }
+
     /// The memory budget, from which front ends reserve for requests and responses.
     pub fn budget(&self) -> &Budget {
         &self.gate.budget

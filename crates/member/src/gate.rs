@@ -15,6 +15,8 @@ mod node_turns;
 pub(crate) mod permit;
 pub(crate) mod results;
 pub(crate) mod views;
+pub(crate) mod waiters;
+mod wake_turns;
 pub(crate) mod workers;
 
 use std::fmt;
@@ -35,6 +37,7 @@ use disks::Disks;
 use flow_control::FlowControl;
 use list_threads::ListThreads;
 use results::Results;
+use waiters::Waiters;
 use workers::Workers;
 
 #[derive(Clone)]
@@ -49,6 +52,8 @@ pub struct Gate {
     pub(crate) flow_control: Arc<FlowControl>,
     node_turns: Arc<node_turns::NodeTurns>,
     results: Arc<Results>,
+    pub waiters: Arc<Waiters>,
+    wake_turns: Arc<wake_turns::WakeTurns>,
     pub workers: Arc<Workers>,
     pub(crate) list_threads: ListThreads,
     ignores_disputes: bool,
@@ -67,6 +72,7 @@ impl Gate {
         auth: Arc<Authentication>,
         budget: Arc<Budget>,
         results: Arc<Results>,
+        waiters: Arc<Waiters>,
     ) -> Gate {
         Gate {
             member: store.member.clone(),
@@ -78,6 +84,8 @@ impl Gate {
             disks: Arc::default(),
             node_turns: Arc::default(),
             results,
+            waiters,
+            wake_turns: Arc::default(),
             workers: Arc::new(Workers::new()),
             list_threads: ListThreads::new(),
             ignores_disputes: false,

@@ -102,8 +102,8 @@ impl Handles {
         self.zookeeper.state.observer.get()
     }
 
-    pub fn consul_waiters(&self) -> &consul::waiters::Waiters {
-        &self.consul.state.waiters
+    pub fn consul_waiters(&self) -> &crate::gate::waiters::Waiters {
+        &self.gate().waiters
     }
 }
 

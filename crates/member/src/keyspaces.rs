@@ -22,7 +22,7 @@ pub(crate) async fn end_waits_when_refusing(handles: Arc<Handles>) {
             if let Some(tree) = handles.zookeeper.state.observer.get() {
                 tree.store_replaced();
             }
-            handles.consul.state.waiters.wake_all();
+            handles.gate().waiters.wake_all();
             tokio::time::sleep(REFUSAL_POLL).await;
         }
     };

@@ -89,7 +89,10 @@ pub(crate) async fn serve(
     peer: Peer,
     mut stop: watch::Receiver<bool>,
 ) {
-    let link = Arc::new(Link::default());
+    let link = frontend
+        .handle
+        .budget()
+        .connect(peer.address.map(|address| address.ip()));
     let result = tokio::select! {
         biased;
         result = converse(&frontend, &mut *stream, &peer, &link) => result,
@@ -322,7 +325,7 @@ impl<'a> Connection<'a> {
         self.sending = Some(Sending {
             bytes,
             written: 0,
-            _memory: memory,
+            _memory: memory.map(|memory| self.link.attribute(memory)),
             transfer: None,
         });
     }

@@ -146,6 +146,7 @@ impl Input {
                 .iter()
                 .any(|bytes| budget.try_admit(&mut self.memory, bytes * COPIES))
             {
+                self.memory = self.memory.take().map(|memory| self.link.attribute(memory));
                 return Poll::Ready(Ok(()));
             }
             self.transfer = None;

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use clap::value_parser;
 use quorate_admin::activity::{
-    Activity, ActivityRequest, ClientError, Protocol, SlowRequest, Traffic, Watcher, WatchingClient,
+    Activity, ActivityRequest, ClientError, ClientMemory, Protocol, SlowRequest, Traffic, Watcher,
+    WatchingClient,
 };
 
 use super::keyspace::Choice;
@@ -94,6 +95,7 @@ fn select(mut top: Activity, keyspace: Choice, limit: usize) -> Activity {
         rows.truncate(limit);
     }
     top.errors.truncate(limit);
+    top.memory.truncate(limit);
     top.slow_requests.truncate(limit);
     top.watchers.truncate(limit);
     top.watching_clients.truncate(limit);
@@ -169,6 +171,10 @@ fn report(top: &Activity, width: usize, height: usize) -> String {
             vec!["SLOW REQUEST", "TOOK", "AGO", "CLIENT", "MEMBER"],
             top.slow_requests.iter().map(slow_row).collect(),
         ),
+        (
+            vec!["CLIENT", "MEMORY", "CONNECTIONS", "MEMBER"],
+            top.memory.iter().map(memory_row).collect(),
+        ),
     ];
     tables.retain(|(_, rows)| !rows.is_empty());
     let mut lines = text.lines().count() + tables.iter().map(|(_, rows)| 2 + rows.len()).sum::<usize>();
@@ -229,6 +235,15 @@ fn traffic_table<'a>(heading: &'a str, rows: &[Traffic]) -> (Vec<&'a str>, Vec<V
 fn error_row(row: &ClientError) -> Vec<String> {
     let client = table::client(row.client.as_deref(), row.user.as_deref());
     vec![row.error.clone(), rate(row.failures), client]
+}
+
+fn memory_row(row: &ClientMemory) -> Vec<String> {
+    vec![
+        table::client(row.client.as_deref(), None),
+        bytes(row.bytes as f64),
+        row.connections.to_string(),
+        row.member.clone(),
+    ]
 }
 
 fn watching_row(row: &WatchingClient) -> Vec<String> {

@@ -22,6 +22,10 @@ const MIN_FAILURES: u64 = 10;
 const FAILED_CALLS_PERCENT: u64 = 5;
 const SLOW_WRITES_PERCENT: u64 = 1;
 const MEMORY_WAIT_MS: u64 = 10_000;
+/// Connections use the reserve of the memory limit, which is about this large.
+const CONNECTION_MEMORY_PERCENT: u64 = 20;
+/// A client with more of the limit is named even if no other client is affected.
+const CLIENT_MEMORY_PERCENT: u64 = 10;
 const FILES_WARNING_PERCENT: u64 = 80;
 /// Soon after this, the listener refuses an address that has most of the connections.
 const CONNECTIONS_CRITICAL_PERCENT: u64 = 90;
@@ -112,11 +116,38 @@ pub(super) fn clients(evidence: &Evidence, check: &mut Check) {
 pub(super) fn memory(evidence: &Evidence, check: &mut Check) {
     const RAISE_LIMIT: &str =
         "Make clients read in pages and send smaller requests, or raise `--memory-limit`.";
-    let known = check.inspect(evidence, |vitals| {
-        Some((vitals.recent.as_ref()?, vitals.memory_wait_ms))
-    });
-    for (member, (recent, wait)) in known {
-        let name = &member.name;
+    let known = check.inspect(evidence, |vitals| Some((vitals.recent.as_ref()?, vitals)));
+    for (member, (recent, vitals)) in known {
+        let (name, wait) = (&member.name, vitals.memory_wait_ms);
+        let limit = vitals.memory_limit.unwrap_or(u64::MAX);
+        let crowded = vitals
+            .connection_bytes
+            .filter(|bytes| exceeds(*bytes, CONNECTION_MEMORY_PERCENT, limit));
+        if let Some(bytes) = crowded {
+            let message = format!(
+                "On {name}, client connections take about {}. Under load, it may exceed its memory limit of {}.",
+                size(bytes),
+                size(limit)
+            );
+            check.add(
+                Warning,
+                message,
+                "Spread the clients over the members, or give the member more memory.",
+            );
+        }
+        let is_short = crowded.is_some() || recent.memory_refusals > 0 || wait > 0;
+        if let Some(largest) = &vitals.largest_client
+            && (is_short || exceeds(largest.bytes, CLIENT_MEMORY_PERCENT, limit))
+        {
+            let message = format!(
+                "On {name}, the client {} holds the most memory: {}, with {}.",
+                largest.client.as_deref().unwrap_or("on a Unix socket"),
+                size(largest.bytes),
+                counted(largest.connections, "connection")
+            );
+            let fix = "Check whether it reads slowly or leaks connections. `quorate top` lists the others.";
+            check.add(Info, message, fix);
+        }
         if recent.memory_refusals > 0 {
             let requests = counted(recent.memory_refusals, "request");
             let message =

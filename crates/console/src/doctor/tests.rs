@@ -332,6 +332,14 @@ fn memory_and_open_files() {
     expect_of_scene("memory", &[(9_999, Ok), (10_000, Warning)], |it, time| {
         it.vitals.memory_wait_ms = time
     });
+    expect_of_scene("memory", &[(200, Ok), (201, Warning)], |it, bytes| {
+        it.vitals.connection_bytes = Some(bytes)
+    });
+    let held = [((100, 0), Ok), ((101, 0), Info), ((100, 1), Info)];
+    expect_of_scene("memory", &held, |it, (bytes, wait)| {
+        it.vitals.largest_client.get_or_insert_default().bytes = bytes;
+        it.vitals.memory_wait_ms = wait;
+    });
     let limits = [(899, Info), (900, Ok), (1100, Ok), (2000, Info)];
     expect_of_scene("memory", &limits, |it, limit| {
         it.vitals.memory_limit = Some(limit)

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeSet;
 
+use quorate_admin::activity::ClientMemory;
 use quorate_admin::repair::MemberRepairs;
 use quorate_replica::events::Record;
 use quorate_replica::{CheckSummary, Lifecycle, Root, now_millis};
@@ -45,6 +46,10 @@ pub(crate) struct Vitals {
     /// For how long there have always been requests that wait for memory.
     pub memory_wait_ms: u64,
     pub memory_limit: Option<u64>,
+    /// The estimated memory of all client connections.
+    pub connection_bytes: Option<u64>,
+    /// The client that holds the most memory, unless that is little.
+    pub largest_client: Option<ClientMemory>,
     pub recent: Option<Counts>,
     pub files: Option<OpenFiles>,
     /// The backup timeline with the data that the cluster had before it started empty, if the member knows one.
@@ -82,6 +87,8 @@ impl Question for VitalsQuestion {
             leaderless_ms: sampled.leaderless.as_millis() as u64,
             memory_wait_ms: sampled.memory_wait.as_millis() as u64,
             memory_limit: Some(handles.budget().limit().bytes() as u64),
+            connection_bytes: Some(handles.budget().connection_bytes() as u64),
+            largest_client: handles.diagnostics.client_memory(root, 1).pop(),
             services: handles.diagnostics.check_summary(root),
             recent: console.environment.recent_counts(),
             files: files.ok().flatten(),

@@ -1,11 +1,12 @@
-//! The long poll behind the console's live updates. It examines the new changes a few times a second, so the write
-//! path does nothing for it, and it does not appear among the clients' watchers.
+//! The long poll behind the console's live updates. A change under its prefix wakes it, as it wakes a blocking query.
+//! It then checks whether its caller may read a changed key. It does not appear among the clients' watchers.
 
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_admin::keys::{WaitRequest, Waited};
 use quorate_kv::{Access, ChangeCursor};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use super::invalid;
 use crate::Diagnostics;
@@ -14,7 +15,8 @@ use quorate_member::internals::Rows;
 use quorate_member::{Caller, Error};
 
 const MAX_WAIT_MILLIS: u64 = 20_000;
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Keys that the caller may not read can change all the time.
+const MIN_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// The budget of one check. It is small because a check runs on the node's thread.
 const CHECK_ROWS: usize = 500;
 /// The pause after a check that has used up its budget, during which no other check runs.
@@ -48,6 +50,10 @@ impl Diagnostics {
         let is_current = request.after_revision > self.revision() && permit.store().sync_if_led().await?;
         let span = Span::prefix(&request.prefix);
         let mut cursor = ChangeCursor::after(request.after_revision);
+        let mut waiter = self
+            .gate
+            .waiters
+            .register((Bytes::copy_from_slice(&request.prefix), true));
         loop {
             let checked = self.check_for_changes(caller, span.clone(), cursor).await?;
             // A revision that the cluster has not reached comes from before a restore.
@@ -59,18 +65,20 @@ impl Diagnostics {
                 });
             }
             cursor = checked.cursor;
-            while checked.changed.is_some() && Instant::now() < deadline {
-                let poll = deadline.min(Instant::now() + POLL_INTERVAL);
-                self.member.unless_stopping(sleep_until(poll)).await?;
-                if self.revision() > cursor.revision() {
-                    break;
-                }
-            }
             if Instant::now() >= deadline {
                 return Ok(Waited {
                     changed: false,
                     revision: cursor.revision(),
                 });
+            }
+            if checked.changed.is_some() {
+                let changed = timeout_at(deadline, async {
+                    sleep(MIN_CHECK_INTERVAL).await;
+                    waiter.changed(&self.gate).await
+                });
+                let woken = self.member.unless_stopping(changed).await?;
+                let unchanged = woken.unwrap_or_else(|_| waiter.unchanged_until());
+                cursor = ChangeCursor::after(unchanged.max(cursor.revision()));
             }
         }
     }
@@ -97,7 +105,7 @@ impl Diagnostics {
         });
         let checked = check.await?;
         if checked.changed.is_none() {
-            tokio::time::sleep(CHECK_PAUSE).await;
+            sleep(CHECK_PAUSE).await;
         }
         Ok(checked)
     }

@@ -5,6 +5,7 @@
 //! requests, views, responses. So waiting cannot deadlock. Whatever is held while a client is awaited is covered
 //! by a [`Transfer`], so that the client cannot hold it indefinitely.
 
+mod accounts;
 mod link;
 mod message;
 mod pool;
@@ -23,6 +24,8 @@ use quorate_kv::watch::{HubOptions, Meter};
 pub use crate::error::MemoryError;
 use crate::limits::{self, Limits};
 pub use crate::memory_limit::{LimitTooSmall, MemoryLimit};
+#[doc(hidden)]
+pub use accounts::{Claim, ClientUsage};
 pub use link::{Link, Transfer};
 pub use message::{Payload, Received, Upload};
 pub use pool::Reservation;
@@ -61,6 +64,7 @@ pub struct Budget {
     /// Events on their way to watchers. Nothing waits for these: watchers fall back to history instead.
     pub(crate) events: Meter,
     pub(crate) event_capacity: usize,
+    accounts: accounts::Accounts,
     refusals: AtomicU64,
     stalls: AtomicU64,
 }
@@ -95,6 +99,7 @@ impl Budget {
             responses: Pool::new(shrink.limit("pool.responses", percent(20), 4 << 20..=64 << 20)),
             events: Meter::default(),
             event_capacity: shrink.limit("pool.events", percent(8), 1 << 20..=8 << 20),
+            accounts: accounts::Accounts::default(),
             refusals: AtomicU64::new(0),
             stalls: AtomicU64::new(0),
         }
@@ -140,12 +145,6 @@ impl Budget {
         self.events.bytes() >= self.event_capacity
     }
 
-    /// Whether new events go to the watchers. They may overdraw their share, which reads of history may not, so watchers
-    /// that keep up do not wait for those that have filled it.
-    pub(crate) fn admits_new_events(&self) -> bool {
-        self.events.bytes() < self.event_capacity / 2 * 3
-    }
-
     /// How many bytes of a request the transport should accept before the request is admitted.
     pub fn receive_window(&self) -> usize {
         (self.queued.capacity() / 128).clamp(64 << 10, MIB)
@@ -163,7 +162,7 @@ impl Budget {
     ) -> Result<Reservation, MemoryError> {
         let lane = request_lane(bytes);
         if let Some(reservation) = self.requests.try_reserve(lane, bytes) {
-            return Ok(reservation);
+            return Ok(link.attribute(reservation));
         }
         if bytes > self.max_request() {
             return Err(self.refuse(MemoryError::Request));
@@ -171,9 +170,10 @@ impl Budget {
         let queued = self
             .queued
             .try_reserve(Lane::Small, buffered)
+            .map(|queued| link.attribute(queued))
             .zip(link.queue(buffered));
         let _queued = queued.ok_or_else(|| self.refuse(MemoryError::Overloaded))?;
-        Ok(self.requests.reserve(lane, bytes).await)
+        Ok(link.attribute(self.requests.reserve(lane, bytes).await))
     }
 
     /// Grows a connection's reservation for requests to `bytes`, if that needs no waiting.
@@ -267,7 +267,7 @@ impl Budget {
         self.refusals.fetch_add(count as u64, Relaxed);
     }
 
-    /// How many requests were refused and watchers canceled because of the limit.
+    /// How many requests were refused because of the limit.
     pub fn refusals(&self) -> u64 {
         self.refusals.load(Relaxed)
     }
@@ -306,6 +306,11 @@ impl Budget {
             "The maximum size of the store's cache.",
             self.cache_bytes,
         );
+        page.gauge(
+            "quorate_memory_connections_bytes",
+            "The estimated memory of client connections and their open calls.",
+            self.connection_bytes(),
+        );
         let of = |name, pool: &Pool| (name, [pool.capacity(), pool.used(), pool.waiting()]);
         let pools = [
             of("queued", &self.queued),
@@ -336,7 +341,7 @@ impl Budget {
         }
         page.counter(
             "quorate_memory_refusals_total",
-            "Requests refused and watchers cancelled because of the memory limit.",
+            "Requests refused because of the memory limit.",
             self.refusals.load(Relaxed),
         );
         page.counter(

@@ -5,7 +5,7 @@
 //! | `activity` | Records requests for `quorate top` |
 //! | `reads` | Identifies the user, and reads within the memory budget |
 //! | `results` | Reserves memory for the results of a write |
-//! | `waiters` | The blocked queries, by the keys that they wait for |
+//! | `waiters` | Wakes the blocked queries of a member that is cut off |
 //! | `catalog` | The requests for service discovery |
 //! | `checks` | Runs the checks of services, on the leader |
 //! | `delays` | Ends lock-delays, on the leader |
@@ -29,11 +29,11 @@ use bytes::Bytes;
 use quorate_base::NodeId;
 use quorate_env::RandomState;
 use quorate_kv::consul::{
-    Command, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
+    Command, DELAY_PREFIX, Entry, FEATURE_LEVEL, Failure, Found, MAX_HELD_BYTES, MAX_OVERLAPPING_TREES,
     MAX_WRITE_TXN_READ_BYTES, Op, Outcome, Proposal, Query, Session, SessionId, State, TxnResult,
 };
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Applied, Detail, ListError, Requester};
+use quorate_kv::{Applied, Detail, Event, EventBatch, EventKind, ListError, Requester};
 use tokio::time::Instant;
 
 use crate::gate::budget::Reservation;
@@ -43,7 +43,6 @@ use crate::records::activity::{Client, ForeignClient, Kind};
 use crate::{Caller, Cluster, Code, Common, Error, MemberInfo};
 use activity::client;
 use reads::{as_user, read_consul};
-use waiters::Waiters;
 
 /// A request waits out a lock-delay of up to this many milliseconds instead of failing. Ending a delay takes a round
 /// of consensus, which would otherwise prolong Patroni's delay of 1 ms enough to cost it a whole cycle.
@@ -72,10 +71,23 @@ impl Deref for Consul {
 /// What the state machine and the requests share.
 #[derive(Debug, Default)]
 pub(crate) struct Shared {
-    pub waiters: Waiters,
+    /// Notified when a lock-delay may have begun.
+    pub new_delays: tokio::sync::Notify,
     pub monitor: checks::Monitor,
     /// Since when this member has known no leader.
     pub leader_lost: tokio::sync::watch::Sender<Option<Instant>>,
+}
+
+impl Shared {
+    /// Passes a batch of changes to the leader's jobs.
+    pub fn notify(&self, batch: &EventBatch) {
+        let is_delay =
+            |event: &Arc<Event>| event.kv.key.starts_with(DELAY_PREFIX) && event.kind == EventKind::Put;
+        if batch.gap || batch.events.iter().any(is_delay) {
+            self.new_delays.notify_one();
+        }
+        self.monitor.notify(batch);
+    }
 }
 
 /// How a query reads.
@@ -133,7 +145,7 @@ impl Consul {
         let deadline = Instant::now() + options.wait;
         // It is registered before the read, so no change is missed.
         let mut waiter =
-            (options.index > 0).then(|| self.state.waiters.register(rows).of_client(caller.address));
+            (options.index > 0).then(|| self.gate.waiters.register(rows).of_client(caller.address));
         let mut is_local = options.stale;
         loop {
             let (begun, read) = (Instant::now(), read.clone());
@@ -152,7 +164,9 @@ impl Consul {
                 return Err(Error::Stopped);
             }
             self.gate.check_withdrawn()?;
-            let was_woken = tokio::time::timeout_at(deadline, waiter.changed()).await.is_ok();
+            let was_woken = tokio::time::timeout_at(deadline, waiter.changed(&self.gate))
+                .await
+                .is_ok();
             // Any later state is still linearizable. But a client must learn that it may be missing changes.
             is_local = options.stale || (was_woken && self.leader().is_some());
         }
@@ -298,7 +312,7 @@ impl Consul {
 
     /// The number of queries that wait for a change.
     pub fn blocked_queries(&self) -> usize {
-        self.state.waiters.len()
+        self.gate.waiters.len()
     }
 
     /// The permissions on sessions have changed since version 0.1.2.

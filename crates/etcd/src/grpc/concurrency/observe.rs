@@ -1,12 +1,14 @@
 //! The stream of an election's leaders and their values.
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
+use futures_util::future::BoxFuture;
+use futures_util::{StreamExt, TryFutureExt, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use prost::Message;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
+use quorate_proto::mvccpb::{Event, KeyValue};
 use quorate_proto::v3electionpb::LeaderResponse;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_replica::Caller;
@@ -16,13 +18,14 @@ use tonic::codegen::http::{self, HeaderValue, header};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstDecoder;
 
-use super::queue::{self, event_header};
+use super::queue::{self, KeyEvents, event_header};
 use crate::grpc::{Api, ResponseStream, unary, watch};
 use crate::transfer::{Held, reserve_message, trailers, within_budget};
 
 pub(crate) const OBSERVE: &str = "/v3electionpb.Election/Observe";
 
-type Sender = mpsc::Sender<Result<(LeaderResponse, Option<Held>), Status>>;
+/// A channel allocates space for 32 items, whatever its capacity, so they are boxed.
+type Sender = mpsc::Sender<Box<Result<(LeaderResponse, Option<Held>), Status>>>;
 
 /// Serves the gRPC call. The generated service would keep a buffer for the largest value as long as the stream lasts.
 pub(crate) async fn observe(api: Api, request: http::Request<Body>) -> http::Response<Body> {
@@ -62,10 +65,11 @@ impl Api {
     /// read any more.
     pub fn observe_leader(&self, name: Bytes, caller: Caller) -> ResponseStream<LeaderResponse> {
         let (out, responses) = mpsc::channel(1);
-        let api = self.clone();
+        // The name would keep the decoder's buffer alive.
+        let (api, name) = (self.clone(), Box::<[u8]>::from(&name[..]));
         tokio::spawn(async move {
             tokio::select! {
-                Err(status) = api.send_leaders(&name, &caller, &out) => drop(out.send(Err(status)).await),
+                Err(status) = api.send_leaders(&name, &caller, &out) => drop(out.send(Box::new(Err(status))).await),
                 () = out.closed() => {}
             }
         });
@@ -74,7 +78,7 @@ impl Api {
             |(mut responses, held)| async move {
                 // The previous response has been encoded.
                 drop(held);
-                Some(match responses.recv().await? {
+                Some(match *responses.recv().await? {
                     Ok((leader, held)) => (Ok(leader), (responses, held)),
                     Err(status) => (Err(status), (responses, None)),
                 })
@@ -82,44 +86,87 @@ impl Api {
         ))
     }
 
+    /// The steps between the waits are boxed, to keep a waiting observer small.
     async fn send_leaders(&self, name: &[u8], caller: &Caller, out: &Sender) -> Result<(), Status> {
         loop {
-            let (_, found, mut extensions) = within_budget(self, || self.first_in_queue(caller, name))
-                .await?
-                .into_parts();
-            let mut from = found.header.map_or(0, |header| header.revision);
-            let (header, kv) = match found.kvs.into_iter().next() {
-                Some(kv) => (found.header, kv),
-                None => self.next_in_queue(caller, name, from).await?,
-            };
-            // The key may share its allocation with the value.
-            let key = Bytes::copy_from_slice(&kv.key);
-            from = from.max(kv.mod_revision);
-            self.send_leader(out, LeaderResponse { header, kv: Some(kv) }, extensions.remove())
-                .await?;
-            let mut events = self.watch_keys(caller, key, Bytes::new(), from + 1).await?;
-            while let Some((header, event)) = events.next().await?
-                && event.r#type == EventType::Put as i32
-            {
-                self.send_leader(
-                    out,
-                    LeaderResponse {
-                        header: Some(header),
-                        kv: event.kv,
-                    },
-                    None,
-                )
-                .await?;
+            let (mut events, mut is_vacant) = Box::pin(self.send_first(name, caller, out)).await?;
+            loop {
+                let step: BoxFuture<'_, _> = match events.next().await? {
+                    Some((
+                        header,
+                        Event {
+                            r#type, kv: Some(kv), ..
+                        },
+                    )) if r#type == EventType::Put as i32 => {
+                        if std::mem::take(&mut is_vacant) {
+                            Box::pin(
+                                self.follow(caller, out, event_header(header, &kv), kv, None)
+                                    .map_ok(Some),
+                            )
+                        } else {
+                            Box::pin(self.send_leader(out, header, kv, None).map_ok(|()| None))
+                        }
+                    }
+                    _ => break,
+                };
+                if let Some(of_leader) = step.await? {
+                    events = of_leader;
+                }
             }
         }
+    }
+
+    /// Follows the present leader. If there is none, it watches the whole queue instead, and returns true.
+    async fn send_first(
+        &self,
+        name: &[u8],
+        caller: &Caller,
+        out: &Sender,
+    ) -> Result<(KeyEvents<'_>, bool), Status> {
+        let (_, mut found, mut extensions) = within_budget(self, || self.first_in_queue(caller, name))
+            .await?
+            .into_parts();
+        let header = found.header.unwrap_or_default();
+        if let Some(kv) = found.kvs.pop() {
+            return Ok((
+                self.follow(caller, out, header, kv, extensions.remove()).await?,
+                false,
+            ));
+        }
+        let (key, end) = queue::range(name);
+        Ok((
+            self.watch_keys(caller, key, end, header.revision + 1).await?,
+            true,
+        ))
+    }
+
+    /// Sends a new leader, and watches its key after the header's revision.
+    async fn follow(
+        &self,
+        caller: &Caller,
+        out: &Sender,
+        header: pb::ResponseHeader,
+        kv: KeyValue,
+        held: Option<Held>,
+    ) -> Result<KeyEvents<'_>, Status> {
+        // The key may share its allocation with the value.
+        let key = Bytes::copy_from_slice(&kv.key);
+        self.send_leader(out, header, kv, held).await?;
+        self.watch_keys(caller, key, Bytes::new(), header.revision + 1)
+            .await
     }
 
     async fn send_leader(
         &self,
         out: &Sender,
-        leader: LeaderResponse,
+        header: pb::ResponseHeader,
+        kv: KeyValue,
         mut held: Option<Held>,
     ) -> Result<(), Status> {
+        let leader = LeaderResponse {
+            header: Some(header),
+            kv: Some(kv),
+        };
         let room = out
             .reserve()
             .await
@@ -127,24 +174,7 @@ impl Api {
         if held.is_none() {
             held = reserve_message(self, leader.encoded_len()).await?;
         }
-        room.send(Ok((leader, held)));
+        room.send(Box::new(Ok((leader, held))));
         Ok(())
-    }
-
-    /// Waits for the first key that is put into an empty queue.
-    async fn next_in_queue(
-        &self,
-        caller: &Caller,
-        name: &[u8],
-        from: i64,
-    ) -> Result<(Option<pb::ResponseHeader>, quorate_proto::mvccpb::KeyValue), Status> {
-        let (key, range_end) = queue::range(name);
-        let mut events = self.watch_keys(caller, key, range_end, from).await?;
-        while let Some((header, event)) = events.next().await? {
-            if let Some(kv) = event.kv.filter(|_| event.r#type == EventType::Put as i32) {
-                return Ok((Some(event_header(header, &kv)), kv));
-            }
-        }
-        Err(crate::errors::stopped())
     }
 }

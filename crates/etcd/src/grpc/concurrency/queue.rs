@@ -182,7 +182,7 @@ impl Api {
                 break;
             };
             let from = found.header.map_or(0, |header| header.revision);
-            let events = self.watch_keys(&place.caller, before.key, Bytes::new(), from);
+            let events = self.watch_keys(&place.caller, before.key, Bytes::new(), from + 1);
             events.await?.deletion().await?;
         }
         // The lease may have ended in the meantime.
@@ -219,7 +219,7 @@ impl Api {
         key: Bytes,
         range_end: Bytes,
         start_revision: i64,
-    ) -> Result<KeyEvents, Status> {
+    ) -> Result<KeyEvents<'_>, Status> {
         let create = pb::WatchCreateRequest {
             key,
             range_end,
@@ -228,42 +228,57 @@ impl Api {
         };
         let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
         let requests = tokio_stream::iter([Ok(pb::WatchRequest { request_union })]);
-        let responses = self
-            .open_watch(requests, caller::without_leader_check(caller))
-            .await?;
+        let responses = Box::pin(self.open_watch(requests, caller::without_leader_check(caller))).await?;
         let waiting = Vec::new().into_iter();
-        Ok(KeyEvents { responses, waiting })
+        Ok(KeyEvents {
+            api: self,
+            responses,
+            waiting,
+        })
     }
 }
 
 /// The events of one watcher, each with the header of its response.
-pub(super) struct KeyEvents {
+pub(super) struct KeyEvents<'a> {
+    api: &'a Api,
     responses: Responses,
     waiting: std::vec::IntoIter<(pb::ResponseHeader, Event)>,
 }
 
-impl KeyEvents {
+impl KeyEvents<'_> {
     /// The next event; `None` if the watcher missed some, which are compacted.
     pub(super) async fn next(&mut self) -> Result<Option<(pb::ResponseHeader, Event)>, Status> {
         loop {
             if let Some(event) = self.waiting.next() {
                 return Ok(Some(event));
             }
-            let response = self
-                .responses
-                .next()
-                .await
-                .unwrap_or_else(|| Err(errors::stopped()))?;
-            let response = response.into_message();
-            if response.canceled {
-                return match response.compact_revision {
-                    0 => Err(Status::unknown(response.cancel_reason)),
-                    _ => Ok(None),
-                };
+            self.waiting = Default::default();
+            // The response ends with this block, so that it takes no space in the future.
+            let revision = {
+                let response = self
+                    .responses
+                    .next()
+                    .await
+                    .unwrap_or_else(|| Err(errors::stopped()))?;
+                let response = response.into_message();
+                if response.canceled {
+                    return match response.compact_revision {
+                        0 => Err(Status::unknown(response.cancel_reason)),
+                        _ => Ok(None),
+                    };
+                }
+                let header = response.header.unwrap_or_default();
+                let revision = response
+                    .events
+                    .first()
+                    .and_then(|event| Some(event.kv.as_ref()?.mod_revision));
+                let events: Vec<_> = response.events.into_iter().map(|event| (header, event)).collect();
+                self.waiting = events.into_iter();
+                revision
+            };
+            if let Some(revision) = revision {
+                Box::pin(self.api.handles().wait_turn(revision)).await;
             }
-            let header = response.header.unwrap_or_default();
-            let events: Vec<_> = response.events.into_iter().map(|event| (header, event)).collect();
-            self.waiting = events.into_iter();
         }
     }
 

@@ -10,6 +10,9 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
+use super::Reservation;
+use super::accounts::{Claim, Counter};
+
 /// The state of one client connection.
 #[derive(Debug, Default)]
 pub struct Link {
@@ -20,6 +23,7 @@ pub struct Link {
     is_idle: AtomicBool,
     begun: Notify,
     queued_bytes: AtomicUsize,
+    connection: Claim,
 }
 
 /// A piece on its way to or from a client. It is finished when this is dropped.
@@ -36,6 +40,25 @@ impl Link {
     /// The most unread bytes of waiting requests on one connection. A receive window that all its requests share
     /// must be larger. Otherwise those that wait could keep the admitted ones from arriving.
     pub const MAX_QUEUED_BYTES: usize = 32 << 20;
+
+    pub(super) fn of(connection: Claim) -> Link {
+        Link {
+            connection,
+            ..Link::default()
+        }
+    }
+
+    /// Counts the estimated memory of a protocol's buffers, or of a call, for this client.
+    #[doc(hidden)]
+    pub fn overhead(&self, bytes: usize) -> Claim {
+        self.connection.sibling(Counter::Overhead, bytes)
+    }
+
+    /// Counts a reservation for this client.
+    #[doc(hidden)]
+    pub fn attribute(&self, reservation: Reservation) -> Reservation {
+        reservation.owned_by(self.connection.sibling(Counter::Data, 0))
+    }
 
     /// Begins a transfer.
     pub fn begin(self: &Arc<Self>) -> Transfer {

@@ -120,7 +120,7 @@ impl Payload {
         let sending = Sending {
             link: link.clone(),
             transfer: Mutex::new(link.begin()),
-            _memory: budget.charge_response(bytes.capacity()),
+            _memory: link.attribute(budget.charge_response(bytes.capacity())),
         };
         Payload {
             bytes: bytes.into(),

@@ -14,6 +14,8 @@ use quorate_base::Backoff;
 use tokio::sync::{Mutex, MutexGuard, Notify};
 use tokio::time::timeout;
 
+use super::Claim;
+
 /// How long a whole response may hold up the large lane while the pool does not drain.
 const MAX_BLOCKING: Duration = Duration::from_secs(1);
 
@@ -53,6 +55,8 @@ pub struct Reservation {
     pool: Arc<Pool>,
     bytes: usize,
     is_large: bool,
+    /// Boxed, because the result of every read has room for a reservation.
+    owner: Option<Box<Claim>>,
 }
 
 /// A place in a queue.
@@ -136,6 +140,7 @@ impl Pool {
             pool: self.clone(),
             bytes: share(before)?,
             is_large: false,
+            owner: None,
         };
         if matches!(lane, Lane::Large) {
             reservation.make_large();
@@ -157,6 +162,7 @@ impl Pool {
             pool: self.clone(),
             bytes,
             is_large: false,
+            owner: None,
         };
         if bytes > self.capacity / 8 {
             charged.make_large();
@@ -249,9 +255,23 @@ impl Reservation {
         self.bytes
     }
 
+    /// Keeps a client's claim at the size of this reservation.
+    pub(crate) fn owned_by(mut self, owner: Claim) -> Reservation {
+        self.owner = Some(Box::new(owner));
+        self.update_owner();
+        self
+    }
+
+    fn update_owner(&mut self) {
+        if let Some(owner) = &mut self.owner {
+            owner.set(self.bytes);
+        }
+    }
+
     /// Changes the size to what is in use, whether or not that fits.
     pub(crate) fn resize(&mut self, bytes: usize) {
         let before = std::mem::replace(&mut self.bytes, bytes);
+        self.update_owner();
         if self.is_large {
             self.pool.large.fetch_add(bytes.wrapping_sub(before), SeqCst);
         }
@@ -287,6 +307,7 @@ impl Reservation {
             other.make_large();
         }
         self.bytes += std::mem::take(&mut other.bytes);
+        self.update_owner();
     }
 
     /// Grows by up to `max` bytes that are useful but not needed. It takes only a part of the free memory, and

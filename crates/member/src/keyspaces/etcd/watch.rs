@@ -307,7 +307,8 @@ impl WatchControl {
 
     async fn end_when_unserved(self, requires_leader: bool) {
         let error = quorate_env::select! {
-            () = self.etcd.member.leaderless(), if requires_leader => Error::NO_LEADER,
+            // Boxed, so that it takes no memory in a stream that needs no leader.
+            () = async { Box::pin(self.etcd.member.leaderless()).await }, if requires_leader => Error::NO_LEADER,
             error = self.etcd.refusing() => error,
             () = self.dropped() => return,
         };
