@@ -7,12 +7,13 @@ mod console;
 pub(crate) mod consul;
 mod cork;
 mod environment;
-mod half_close;
 pub(crate) mod metrics;
 mod origins;
+mod parked;
 mod probes;
 pub(crate) mod recent;
 mod variables;
+mod write_turns;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -60,6 +61,7 @@ pub(crate) struct Context {
     pub started: SystemTime,
     /// Open client connections.
     pub connections: Arc<AtomicUsize>,
+    pub write_turns: write_turns::WriteTurns,
 }
 
 impl Context {
@@ -73,6 +75,7 @@ impl Context {
                 .as_ref()
                 .map(|zookeeper| zookeeper.for_thread(replica.clone())),
             replica,
+            write_turns: Default::default(),
             ..self.clone()
         }
     }

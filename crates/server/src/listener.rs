@@ -282,8 +282,17 @@ struct Accepted {
 }
 
 impl Accepted {
-    /// Serves the client with or without TLS, as it begins, if the socket allows that.
-    async fn serve(mut self, stream: Stream) {
+    fn serve(self, stream: Stream) -> impl Future<Output = ()> {
+        // Boxed, or the task would keep its memory for the whole connection.
+        let opening = Box::pin(self.open(stream));
+        async move {
+            let Some(served) = opening.await else { return };
+            served.await;
+        }
+    }
+
+    /// Passes the client to the handler with or without TLS, as it begins, if the socket allows that.
+    async fn open(mut self, stream: Stream) -> Option<BoxFuture<'static, ()>> {
         // Connections that send nothing must not take the slots of clients that have certificates.
         let protocol = self.schemes.protocol;
         let limit = if self.schemes.plain && protocol == Protocol::Http {
@@ -293,9 +302,9 @@ impl Accepted {
         };
         let begins = tokio::select! {
             begins = tokio::time::timeout(limit, begins_with_tls(&stream)) => begins.unwrap_or_default(),
-            _ = self.stop.wait_for(|stop| *stop) => return,
+            _ = self.stop.wait_for(|stop| *stop) => return None,
         };
-        let Some(is_tls) = begins else { return };
+        let is_tls = begins?;
         let (stream, address): (Box<dyn ByteStream>, _) = match stream {
             Stream::Tcp(stream) => {
                 // This fails only if the connection is gone.
@@ -309,10 +318,10 @@ impl Accepted {
         let (stream, certificate_name): (Box<dyn ByteStream>, _) = match &self.schemes.tls {
             Some(tls) if is_tls => {
                 let from = address.map_or_else(String::new, |from| from.to_string());
-                // The handshake's state is large, and the task would keep its memory for the whole connection.
+                // Handshakes and refusals are large. They are boxed, so that a silent client takes little memory.
                 let Some(stream) = Box::pin(tls.accept(stream, from)).await else {
                     self.failed_handshakes.fetch_add(1, Relaxed);
-                    return;
+                    return None;
                 };
                 let certificates = stream.get_ref().1.peer_certificates();
                 let name = certificates
@@ -326,11 +335,14 @@ impl Accepted {
             _ if self.schemes.plain && !is_tls => (stream, None),
             _ => {
                 self.failed_handshakes.fetch_add(1, Relaxed);
-                return match protocol {
-                    Protocol::Http => refuse_scheme(stream, !is_tls).await,
+                match protocol {
+                    Protocol::Http => Box::pin(refuse_scheme(stream, !is_tls)).await,
                     Protocol::Dns => (),
-                    Protocol::ZooKeeper => self.schemes.mismatches.refuse(stream, address, !is_tls).await,
-                };
+                    Protocol::ZooKeeper => {
+                        Box::pin(self.schemes.mismatches.refuse(stream, address, !is_tls)).await
+                    }
+                }
+                return None;
             }
         };
         let connection = Connection {
@@ -340,6 +352,6 @@ impl Accepted {
             slot: self.slot,
             stop: self.stop,
         };
-        self.handler.serve(connection).await;
+        Some(self.handler.serve(connection))
     }
 }

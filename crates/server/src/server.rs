@@ -234,6 +234,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         health_checks: Arc::default(),
         started: SystemTime::now(),
         connections: Arc::default(),
+        write_turns: Default::default(),
     });
     let measured = ctx.clone();
     running.spawn(supervise("round-trip metrics", move || {

@@ -2,28 +2,32 @@
 //! all other requests go through the router. What is not HTTP closes its connection and nothing else.
 
 use std::convert::Infallible;
+use std::future::{pending, poll_fn, ready};
+use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::task::Poll;
 
 use axum::Router;
 use axum::body::Body;
 use axum::http::{Request, header};
 use axum::response::Response;
+use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use hyper::body::Incoming;
+use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use quorate::when_woken;
 use quorate_admin::wire::GRPC_METHOD;
-use quorate_etcd::{GrpcResponse, Peer, is_grpc};
+use quorate_etcd::{ChunkJoiner, GrpcResponse, Peer, is_grpc};
 use quorate_replica::budget::Link;
 use tokio::sync::watch;
 
-use super::authority::AnyAuthority;
-use super::consul::Consul;
+use super::authority::{AnyAuthority, PREFACE};
+use super::consul::{Consul, may_block};
 use super::cork::{Cork, drive};
-use super::half_close::Peekable;
+use super::parked::{self, Parked, Parking};
 use super::{Context, console, not_found, routes};
 use crate::config::Serves;
 use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
@@ -38,6 +42,12 @@ const MAX_HEADERS: u32 = 16 << 20;
 /// fit into the window of one stream, 1 MiB. Then the client waits.
 const CONNECTION_WINDOW: u32 = 40 << 20;
 const _: () = assert!(CONNECTION_WINDOW as usize > Link::MAX_QUEUED_BYTES);
+
+/// The approximate resident memory of hyper's connections.
+const HTTP1_BYTES: usize = 12 << 10;
+const HTTP2_BYTES: usize = 20 << 10;
+
+pub(super) type Socket = Cork<AnyAuthority<Box<dyn ByteStream>>>;
 
 /// The handler for a port that speaks HTTP.
 pub(crate) struct HttpHandler {
@@ -67,25 +77,26 @@ impl HttpHandler {
 
 impl ConnectionHandler for HttpHandler {
     fn serve(self: Arc<Self>, connection: Connection) -> BoxFuture<'static, ()> {
-        let (stream, input): (Box<dyn ByteStream>, _) = match self.api {
-            Api::Etcd { .. } => (connection.stream, None),
-            Api::Consul(_) => {
-                let stream = Peekable::new(connection.stream);
-                (Box::new(stream.clone()), Some(stream))
-            }
-        };
+        let link = self
+            .ctx
+            .replica
+            .common()
+            .budget()
+            .connect(connection.address.map(|address| address.ip()));
         let service = ConnectionService {
-            input,
+            socket: Cork::new(AnyAuthority::new(connection.stream), self.ctx.write_turns.clone()),
+            parking: Parking::default(),
+            joiner: ChunkJoiner::default(),
             handler: self,
             peer: Peer {
                 address: connection.address,
                 certificate_name: connection.certificate_name,
-                link: Arc::default(),
+                link,
             },
             slot: connection.slot,
         };
         let (replica, peer) = (service.handler.ctx.replica.clone(), service.peer.clone());
-        let served: BoxFuture<'static, ()> = Box::pin(serve_connection(stream, service, connection.stop));
+        let served: BoxFuture<'static, ()> = Box::pin(serve_connection(Arc::new(service), connection.stop));
         Box::pin(async move {
             tokio::select! {
                 biased;
@@ -105,8 +116,9 @@ struct ConnectionService {
     handler: Arc<HttpHandler>,
     peer: Peer,
     slot: ConnectionSlot,
-    /// Set if clients may shut down their sending side.
-    input: Option<Peekable>,
+    socket: Socket,
+    parking: Parking,
+    joiner: ChunkJoiner,
 }
 
 impl Service<Request<Incoming>> for ConnectionService {
@@ -119,11 +131,23 @@ impl Service<Request<Incoming>> for ConnectionService {
         let (serves, router) = match api {
             Api::Etcd { serves, router } => (serves, router),
             Api::Consul(consul) => {
+                if let Some(answered) = self.parking.take() {
+                    return answered.response;
+                }
+                let keeps_alive = parked::keeps_alive(&request).filter(|_| may_block(&request));
                 let peer = quorate_consul::Peer {
                     address: self.peer.address,
                     link: self.peer.link.clone(),
                 };
-                return consul.serve(peer, self.input.clone(), request.map(Body::new));
+                let response = consul.serve(peer, &self.socket, request.map(Body::new));
+                let Some(keeps_alive) = keeps_alive else {
+                    return response;
+                };
+                self.parking.put(Parked {
+                    response,
+                    keeps_alive,
+                });
+                return Box::pin(pending());
             }
         };
         if matches!(serves, Serves::Everything | Serves::Grpc) && is_grpc(&request) {
@@ -139,27 +163,75 @@ impl Service<Request<Incoming>> for ConnectionService {
             request.extensions_mut().insert(self.slot.clone());
         }
         request.extensions_mut().insert(self.peer.clone());
+        request.extensions_mut().insert(self.joiner.clone());
         Box::pin(TowerToHyperService::new(router.clone()).call(request.map(Body::new)))
     }
 }
 
-async fn serve_connection(
-    stream: impl ByteStream + 'static,
-    service: ConnectionService,
-    mut stop: watch::Receiver<bool>,
-) {
+/// The protocols are boxed, so that a parked connection has the memory of neither.
+async fn serve_connection(service: Arc<ConnectionService>, mut stop: watch::Receiver<bool>) {
+    let socket = &service.socket;
+    let is_http2 = tokio::select! {
+        is_http2 = poll_fn(|cx| socket.poll_starts_with(cx, PREFACE)) => is_http2,
+        _ = stop.wait_for(|stop| *stop) => return,
+    };
+    match is_http2 {
+        Ok(true) => return Box::pin(serve_http2(&service, &mut stop)).await,
+        Ok(false) => {}
+        Err(error) => return log_end(Err(error)),
+    }
+    while let Some((mut query, pipelined)) = Box::pin(serve_http1(&service, &mut stop)).await {
+        // A shutdown ends the query too.
+        query.response = Box::pin(ready(drive(Pin::new(&mut query.response), socket).await));
+        socket.put_back(&pipelined);
+        socket.put_back(parked::placeholder(query.keeps_alive && !*stop.borrow()));
+        service.parking.put(query);
+    }
+}
+
+/// Serves requests until the connection ends, or a query is [parked]. Returns that query and the input after it.
+async fn serve_http1(
+    service: &Arc<ConnectionService>,
+    stop: &mut watch::Receiver<bool>,
+) -> Option<(Parked, Vec<u8>)> {
+    let (socket, _memory) = (&service.socket, service.peer.link.overhead(HTTP1_BYTES));
+    let is_consul = matches!(service.handler.api, Api::Consul(_));
+    let mut connection = http1::Builder::new()
+        // A client may be silent between two requests for as long as it likes.
+        .header_read_timeout(None)
+        .half_close(is_consul)
+        .serve_connection(TokioIo::new(service.joiner.wrap(socket.clone())), service.clone())
+        .with_upgrades();
+    let mut stopping = pin!(when_woken(async { drop(stop.wait_for(|stop| *stop).await) }).fuse());
+    let served = poll_fn(|cx| {
+        if let Poll::Ready(ended) = connection.poll_unpin(cx) {
+            log_end(ended);
+            return Poll::Ready(None);
+        }
+        // This comes second, because hyper closes at once if it has not read the placeholder.
+        if stopping.poll_unpin(cx).is_ready() {
+            Pin::new(&mut connection).graceful_shutdown();
+            cx.waker().wake_by_ref();
+        }
+        // The end of the previous response must not be dropped with the connection.
+        if is_consul
+            && !socket.is_writing()
+            && let Some(query) = service.parking.take()
+        {
+            return Poll::Ready(Some(query));
+        }
+        Poll::Pending
+    });
+    let query = drive(pin!(served), socket).await?;
+    Some((query, connection.into_parts()?.read_buf.to_vec()))
+}
+
+async fn serve_http2(service: &Arc<ConnectionService>, stop: &mut watch::Receiver<bool>) {
+    let (socket, _memory) = (&service.socket, service.peer.link.overhead(HTTP2_BYTES));
     let config = &service.handler.ctx.config;
     // A request that waits for memory is not read, so the window bounds what the connection holds of it.
     let stream_window = service.handler.ctx.replica.common().budget().receive_window() as u32;
-    let mut server = auto::Builder::new(TokioExecutor::new());
-    // A client may be silent between two requests for as long as it likes.
-    server
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(None)
-        .half_close(service.input.is_some());
-    server
-        .http2()
+    let mut connection = http2::Builder::new(TokioExecutor::new())
         .timer(TokioTimer::new())
         // Pings also find a client that is gone behind a proxy that is still there.
         .keep_alive_interval(config.keep_alive_interval)
@@ -170,18 +242,16 @@ async fn serve_connection(
         .initial_stream_window_size(stream_window)
         .initial_connection_window_size(CONNECTION_WINDOW)
         // Clients cancel calls and watches in bursts.
-        .max_pending_accept_reset_streams(4096);
-    let cork = Cork::new(AnyAuthority::new(stream));
-    let connection = server.serve_connection_with_upgrades(TokioIo::new(cork.clone()), service);
-    tokio::pin!(connection);
+        .max_pending_accept_reset_streams(4096)
+        .serve_connection(TokioIo::new(socket.clone()), service.clone());
     tokio::select! {
-        ended = drive(connection.as_mut(), &cork) => return log_end(ended),
-        _ = when_woken(stop.wait_for(|stop| *stop)) => connection.as_mut().graceful_shutdown(),
+        ended = drive(Pin::new(&mut connection), socket) => return log_end(ended),
+        _ = when_woken(stop.wait_for(|stop| *stop)) => Pin::new(&mut connection).graceful_shutdown(),
     }
-    log_end(drive(connection.as_mut(), &cork).await);
+    log_end(drive(Pin::new(&mut connection), socket).await);
 }
 
-fn log_end(ended: Result<(), Box<dyn std::error::Error + Send + Sync>>) {
+fn log_end(ended: Result<(), impl std::error::Error>) {
     if let Err(error) = ended {
         tracing::debug!(%error, "a client connection ended");
     }

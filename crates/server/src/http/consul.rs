@@ -14,7 +14,7 @@ use quorate::MetricsText;
 use quorate_consul::{Frontend, Peer};
 use quorate_etcd::GrpcResponse;
 
-use super::half_close::Peekable;
+use super::connection::Socket;
 use super::origins::{self, PageOrigin};
 use super::{Context, TEXT, refuse_origin, text};
 
@@ -22,6 +22,9 @@ use super::{Context, TEXT, refuse_origin, text};
 const GRACE: Duration = Duration::from_secs(3);
 const ABANDONED: &str =
     "the client closed its side of the connection; the outcome of the request is unknown\n";
+
+/// The approximate memory of a blocked query, without its connection.
+const QUERY_BYTES: usize = 4 << 10;
 
 const ALLOWED_HEADERS: &str = "accept, content-type, authorization, x-consul-token";
 const EXPOSED_HEADERS: &str = "x-consul-index, x-consul-knownleader, x-consul-lastcontact";
@@ -58,12 +61,10 @@ impl Consul {
 
     /// Dropping the future ends a blocking query. HTTP/2 does that when its client disconnects; with HTTP/1,
     /// this watches `input`.
-    pub fn serve(&self, peer: Peer, input: Option<Peekable>, request: Request<Body>) -> GrpcResponse {
-        let input = input.filter(|_| request.version() < Version::HTTP_2);
-        let may_block = request
-            .uri()
-            .query()
-            .is_some_and(|query| query.contains("index="));
+    pub fn serve(&self, peer: Peer, input: &Socket, request: Request<Body>) -> GrpcResponse {
+        let input = (request.version() < Version::HTTP_2).then(|| input.clone());
+        let may_block = may_block(&request);
+        let memory = may_block.then(|| peer.link.overhead(QUERY_BYTES));
         let abandoned = async move {
             let Some(input) = input else {
                 return pending().await;
@@ -97,6 +98,7 @@ impl Consul {
             }
         };
         Box::pin(async move {
+            let _memory = memory;
             let mut response = tokio::select! {
                 biased;
                 response = response => response,
@@ -109,6 +111,13 @@ impl Consul {
             Ok(response)
         })
     }
+}
+
+pub(super) fn may_block<B>(request: &Request<B>) -> bool {
+    request
+        .uri()
+        .query()
+        .is_some_and(|query| query.contains("index="))
 }
 
 fn allow(headers: &mut HeaderMap, origin: HeaderValue) {

@@ -1,7 +1,9 @@
 //! [`Cork`] gathers what a connection writes in one turn, so that it leaves in one system call. The HTTP/2
 //! layer writes every frame of more than a few hundred bytes at once. Ten responses or ten watchers' events
 //! on a connection would cost ten calls. [`drive`] polls the connection and writes the buffer out after each
-//! poll.
+//! poll. Large writes [take turns](super::write_turns).
+
+mod lookahead;
 
 use std::io::{self, IoSlice};
 use std::pin::Pin;
@@ -11,27 +13,29 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::write_turns::{WriteTurns, Writer};
+
 /// At most this many bytes gather. Beyond that, writes go out at once, and the writer waits for the peer.
 const LIMIT: usize = 64 << 10;
 
 /// The HTTP/1 layer doubles its buffer whenever a read fills it, up to 400 KiB that no budget counts.
 const MAX_READ: usize = (32 << 10) - 1;
 
-/// A connection keeps an empty buffer of up to this size.
-const KEPT_BUFFER: usize = 16 << 10;
-
 /// A socket whose writes gather until [`drive`] writes them out. Clones share it.
-#[derive(Debug)]
 pub(crate) struct Cork<T>(Arc<Mutex<Inner<T>>>);
 
-#[derive(Debug)]
 struct Inner<T> {
     socket: T,
+    /// Input that precedes the socket's.
+    unread: Vec<u8>,
+    writer: Writer,
+    /// Whether the connection has tried to write since it last flushed.
+    is_writing: bool,
     gathered: BytesMut,
     /// Whether the socket must still be flushed: a TLS socket may hold bytes back.
     unflushed: bool,
-    /// The most bytes gathered since the buffer was last empty.
-    peak: usize,
+    /// The last length of the buffer. An empty buffer is freed, and the next one begins with this capacity.
+    last_length: usize,
     /// [`drive`] has ended, so nothing may gather any more. A WebSocket may have taken the socket over.
     released: bool,
     /// Why writing out failed. The connection gets the error when it next reads, writes or flushes.
@@ -45,15 +49,23 @@ impl<T> Clone for Cork<T> {
 }
 
 impl<T> Cork<T> {
-    pub fn new(socket: T) -> Cork<T> {
+    pub fn new(socket: T, turns: WriteTurns) -> Cork<T> {
         Cork(Arc::new(Mutex::new(Inner {
             socket,
+            unread: Vec::new(),
+            writer: Writer::new(turns),
+            is_writing: false,
             gathered: BytesMut::new(),
             unflushed: false,
-            peak: 0,
+            last_length: 0,
             released: false,
             failed: None,
         })))
+    }
+
+    /// Whether the connection may have output in a buffer of its own. It flushes only after it has passed all of that on.
+    pub fn is_writing(&self) -> bool {
+        self.lock().is_writing
     }
 
     /// Nobody ever waits here, since only one task uses a connection.
@@ -68,6 +80,7 @@ where
     T: AsyncWrite + Unpin,
     C: Future,
 {
+    cork.lock().released = false;
     std::future::poll_fn(|cx| {
         let ended = connection.as_mut().poll(cx);
         let mut inner = cork.lock();
@@ -77,7 +90,11 @@ where
             inner.failed = Some(error);
             cx.waker().wake_by_ref();
         }
-        inner.released = ended.is_ready();
+        inner.writer.end_poll(cx);
+        if ended.is_ready() {
+            inner.released = true;
+            inner.writer.leave();
+        }
         // At the end, a peer that does not read loses the rest. A connection that ended in order was shut
         // down and has no rest.
         ended
@@ -100,15 +117,14 @@ impl<T: AsyncWrite + Unpin> Inner<T> {
                 return Poll::Ready(Err(io::ErrorKind::WriteZero.into()));
             }
             self.gathered.advance(written);
+            if self.gathered.is_empty() {
+                self.gathered = BytesMut::new();
+            }
             self.unflushed = true;
         }
         if self.unflushed {
             ready!(Pin::new(&mut self.socket).poll_flush(cx))?;
             self.unflushed = false;
-        }
-        // The buffer's capacity does not tell, since it shrinks with what is written out.
-        if std::mem::take(&mut self.peak) > KEPT_BUFFER {
-            self.gathered = BytesMut::new();
         }
         Poll::Ready(Ok(()))
     }
@@ -118,6 +134,12 @@ impl<T: AsyncRead + Unpin> AsyncRead for Cork<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.lock();
         inner.check()?;
+        if !inner.unread.is_empty() {
+            let length = inner.unread.len().min(into.remaining());
+            into.put_slice(&inner.unread[..length]);
+            inner.unread = inner.unread[length..].to_vec();
+            return Poll::Ready(Ok(()));
+        }
         let socket = Pin::new(&mut inner.socket);
         if into.remaining() <= MAX_READ {
             return socket.poll_read(cx, into);
@@ -128,6 +150,15 @@ impl<T: AsyncRead + Unpin> AsyncRead for Cork<T> {
         into.advance(length);
         Poll::Ready(Ok(()))
     }
+}
+
+fn first_bytes<'a>(slices: &'a [IoSlice<'_>], mut count: usize) -> Vec<IoSlice<'a>> {
+    let cut = slices.iter().map(|slice| {
+        let length = slice.len().min(count);
+        count -= length;
+        IoSlice::new(&slice[..length])
+    });
+    cut.collect()
 }
 
 impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
@@ -143,17 +174,31 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
         let mut inner = self.lock();
         inner.check()?;
         let length = from.iter().map(|slice| slice.len()).sum();
+        inner.is_writing = true;
         let released = inner.released;
         if released || inner.gathered.len() + length > LIMIT {
             ready!(inner.poll_drain(cx))?;
         }
+        let allowed = if released {
+            length
+        } else {
+            ready!(inner.writer.poll_allowance(cx, length))
+        };
         if released || length > LIMIT {
             inner.unflushed = true;
-            return Pin::new(&mut inner.socket).poll_write_vectored(cx, from);
+            let written =
+                ready!(Pin::new(&mut inner.socket).poll_write_vectored(cx, &first_bytes(from, allowed)))?;
+            inner.writer.written += written;
+            return Poll::Ready(Ok(written));
+        }
+        // What gathers is not split, so it may exceed the turn a little.
+        inner.writer.written += length;
+        if inner.gathered.is_empty() {
+            inner.gathered = BytesMut::with_capacity(length.max(inner.last_length));
         }
         from.iter()
             .for_each(|slice| inner.gathered.extend_from_slice(slice));
-        inner.peak = inner.peak.max(inner.gathered.len());
+        inner.last_length = inner.gathered.len();
         Poll::Ready(Ok(length))
     }
 
@@ -166,6 +211,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.lock();
         inner.check()?;
+        inner.is_writing = false;
         match inner.released {
             true => inner.poll_drain(cx),
             false => Poll::Ready(Ok(())),
@@ -182,10 +228,12 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
 #[cfg(test)]
 mod tests {
     use std::future::poll_fn;
+    use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
+    use crate::http::write_turns::ROUND;
 
     /// A socket that counts what is written to it.
     struct Counting {
@@ -233,7 +281,7 @@ mod tests {
             writes: 0,
             fails: false,
         };
-        (Cork::new(counting), peer)
+        (Cork::new(counting, WriteTurns::default()), peer)
     }
 
     #[tokio::test]
@@ -264,6 +312,57 @@ mod tests {
             3,
             "one write a turn, the last one at the end"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_small_write_passes_large_ones_and_a_stalled_peer_holds_no_turn() {
+        const SIZE: usize = 1 << 20;
+        // HTTP/2 writes frames, and HTTP/1 whole bodies.
+        for piece in [1000, 16_393, SIZE] {
+            let (turns, total) = (WriteTurns::default(), Arc::new(AtomicUsize::new(0)));
+            let send = |mut left: usize, capacity| {
+                let (socket, peer) = duplex(capacity);
+                let (cork, total) = (Cork::new(socket, turns.clone()), total.clone());
+                tokio::spawn(async move {
+                    let (mut io, bytes, _peer) = (cork.clone(), vec![0; piece], peer);
+                    let writing = async {
+                        while left > 0 {
+                            let written = io.write(&bytes[..piece.min(left)]).await.unwrap();
+                            total.fetch_add(written, Relaxed);
+                            left -= written;
+                        }
+                    };
+                    drive(std::pin::pin!(writing), &cork).await;
+                    total.load(Relaxed)
+                })
+            };
+            let _stalled = [1; 4].map(|capacity| send(SIZE, capacity));
+            let large = [SIZE; 10].map(|capacity| send(SIZE, capacity));
+            let ahead = send(100, SIZE).await.unwrap();
+            assert!(ahead < 2 * ROUND, "{ahead} bytes in pieces of {piece}");
+            for task in large {
+                tokio::time::timeout(std::time::Duration::from_secs(1), task)
+                    .await
+                    .unwrap()
+                    .unwrap();
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn the_protocol_is_recognized_from_single_bytes_and_none_is_lost() {
+        for (sent, expected) in [("PRI * more", true), ("PRI /", false), ("PR", false), ("", false)] {
+            let (mut cork, mut peer) = pair(1);
+            tokio::spawn(async move { peer.write_all(sent.as_bytes()).await });
+            assert_eq!(
+                poll_fn(|cx| cork.poll_starts_with(cx, b"PRI *")).await.unwrap(),
+                expected
+            );
+            cork.put_back(b">");
+            let mut read = String::new();
+            cork.read_to_string(&mut read).await.unwrap();
+            assert_eq!(read, format!(">{sent}"));
+        }
     }
 
     #[tokio::test]

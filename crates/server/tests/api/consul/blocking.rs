@@ -1,10 +1,12 @@
 //! Blocking queries on one member: what wakes them, what does not, and how else they end.
 
-use serde_json::json;
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
-use super::client::{base64, set};
+use super::client::{MAX_VALUE, base64, set};
 use super::{start, until_blocked};
-use crate::support::{compact_to, in_time, ok, put};
+use crate::support::{compact_to, http_with, in_time, ok, put};
 
 #[tokio::test]
 async fn creation_change_and_deletion_wake_queries_for_the_key_and_its_prefix() {
@@ -137,4 +139,55 @@ async fn shutdown_answers_blocked_queries() {
         reply.status == 500 || (reply.status, reply.index()) == (200, index),
         "{reply:?}"
     );
+}
+
+#[tokio::test]
+async fn a_blocked_query_keeps_its_place_among_pipelined_requests() {
+    let (one, consul) = start().await;
+    let large = "v".repeat(MAX_VALUE);
+    assert!(consul.put("kv/large", &large).await && consul.put("kv/a", "old").await);
+    let index = consul.get("kv/a").await.index();
+    let get =
+        |path: &str, headers| format!("GET /v1/kv/{path}&raw HTTP/1.1\r\nhost: localhost\r\n{headers}\r\n");
+    let blocked = format!("a?index={index}");
+    let requests = [
+        get("large?index=1", "").repeat(20),
+        get(&blocked, ""),
+        get("large?stale", ""),
+        get(&blocked, "Connection: Close\r\n"),
+    ];
+    let mut stream = TcpStream::connect(consul.address).await.unwrap();
+    stream.write_all(requests.concat().as_bytes()).await.unwrap();
+    let mut received = vec![0; 20 * MAX_VALUE];
+    in_time(stream.read_exact(&mut received)).await.unwrap();
+    until_blocked(&one.server, 1).await;
+    assert!(consul.put("kv/a", "new").await);
+    in_time(stream.read_to_end(&mut received)).await.unwrap();
+    let received = String::from_utf8(received).unwrap();
+    let responses = received.split("HTTP/1.1 200 OK").skip(1);
+    let bodies = responses.map(|response| response.split_once("\r\n\r\n").unwrap().1);
+    assert!(bodies.eq([&*large; 20].into_iter().chain(["new", &large, "new"])));
+}
+
+#[tokio::test]
+async fn top_names_a_client_with_many_queries_and_one_change_answers_all() {
+    const QUERIES: usize = 150;
+    let (one, consul) = start().await;
+    assert!(consul.put("kv/a", "old").await);
+    let index = consul.get("kv/a").await.index();
+    let queries = [(); QUERIES].map(|()| consul.block_at("kv/a?raw", index));
+    until_blocked(&one.server, QUERIES).await;
+    let memory = async || {
+        let (_, top) = http_with(one.address, "accept: */*", "/admin/v1/top", "{}").await;
+        serde_json::from_str::<Value>(&top).unwrap()["memory"].take()
+    };
+    let client = &memory().await[0];
+    assert_eq!(client["client"], "127.0.0.1");
+    let each = client["bytes"].as_u64().unwrap() / client["connections"].as_u64().unwrap();
+    assert!(each < 10 << 10, "the connections are parked: {client}");
+    assert!(consul.put("kv/a", "new").await);
+    for query in queries {
+        assert_eq!(query.await.unwrap().body, "new");
+    }
+    crate::zookeeper::eventually(async || memory().await == json!([])).await;
 }
