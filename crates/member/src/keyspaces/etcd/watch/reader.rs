@@ -66,15 +66,16 @@ impl<S: WatchSink> Sender<S> {
         let (gate, mut work) = (&self.etcd.gate, Work::FirstStep);
         // A stream that has ended still completes its response.
         while !cursor.is_done() && (self.ending.get().is_none() || cursor.resumable_at().is_none()) {
+            // This comes first: a slice that was sent to a dropped stream stays in the queue, with its permit.
+            let Some(slot) = self.out.when_empty().await else {
+                break;
+            };
             let _permit = self
                 .window
                 .clone()
                 .acquire_owned()
                 .await
                 .expect("it is never closed");
-            let Some(slot) = self.out.when_empty().await else {
-                break;
-            };
             let store = gate.admit_local(&self.caller).await?.store();
             let turn = gate.workers.turn(work).await;
             let view = match store.read(true, Kv::event_view).await {
