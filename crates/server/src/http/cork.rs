@@ -87,6 +87,7 @@ where
         if let Poll::Ready(Err(error)) = inner.poll_drain(cx) {
             // Another write would fail, too, so the rest is dropped.
             inner.gathered = BytesMut::new();
+            inner.unflushed = false;
             inner.failed = Some(error);
             cx.waker().wake_by_ref();
         }
@@ -134,17 +135,32 @@ impl<T: AsyncRead + Unpin> AsyncRead for Cork<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.lock();
         inner.check()?;
-        if !inner.unread.is_empty() {
-            let length = inner.unread.len().min(into.remaining());
-            into.put_slice(&inner.unread[..length]);
-            inner.unread = inner.unread[length..].to_vec();
-            return Poll::Ready(Ok(()));
+        if inner.unread.is_empty() {
+            return inner.poll_read_socket(cx, into, MAX_READ);
         }
-        let socket = Pin::new(&mut inner.socket);
-        if into.remaining() <= MAX_READ {
+        let length = inner.unread.len().min(into.remaining());
+        into.put_slice(&inner.unread[..length]);
+        inner.unread = inner.unread[length..].to_vec();
+        if into.remaining() > 0 && length < MAX_READ {
+            // Otherwise a body would arrive in the small pieces that are read ahead. An error ends the next read too.
+            let _ = inner.poll_read_socket(cx, into, MAX_READ - length);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl<T: AsyncRead + Unpin> Inner<T> {
+    fn poll_read_socket(
+        &mut self,
+        cx: &mut Context<'_>,
+        into: &mut ReadBuf<'_>,
+        max: usize,
+    ) -> Poll<io::Result<()>> {
+        let socket = Pin::new(&mut self.socket);
+        if into.remaining() <= max {
             return socket.poll_read(cx, into);
         }
-        let mut part = ReadBuf::new(into.initialize_unfilled_to(MAX_READ));
+        let mut part = ReadBuf::new(into.initialize_unfilled_to(max));
         ready!(socket.poll_read(cx, &mut part))?;
         let length = part.filled().len();
         into.advance(length);
@@ -230,6 +246,7 @@ mod tests {
     use std::future::poll_fn;
     use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+    use futures_util::FutureExt;
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
@@ -363,6 +380,28 @@ mod tests {
             cork.read_to_string(&mut read).await.unwrap();
             assert_eq!(read, format!(">{sent}"));
         }
+    }
+
+    #[tokio::test]
+    async fn reading_ahead_does_not_shorten_the_next_read() {
+        let (mut cork, mut peer) = pair(1 << 20);
+        let sent: Vec<u8> = (0..251).cycle().take(2 * MAX_READ).collect();
+        peer.write_all(&sent).await.unwrap();
+        assert!(poll_fn(|cx| cork.poll_end(cx)).now_or_never().is_none());
+        let mut got = vec![0; sent.len()];
+        assert_eq!(cork.read(&mut got).await.unwrap(), MAX_READ);
+        assert!(got.starts_with(&sent[..MAX_READ]));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_failed_write_ends_a_parked_query_that_has_input_after_it() {
+        let (mut cork, _peer) = pair(1000);
+        cork.write_all(b"lost").await.expect("it gathers");
+        cork.put_back(b"GET");
+        cork.lock().socket.fails = true;
+        let query = std::pin::pin!(poll_fn(|cx| cork.poll_end(cx)));
+        let ended = tokio::time::timeout(std::time::Duration::from_secs(1), drive(query, &cork)).await;
+        assert_eq!(ended.unwrap().unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 
     #[tokio::test]

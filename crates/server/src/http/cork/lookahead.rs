@@ -38,6 +38,10 @@ impl<T: AsyncRead + Unpin> Cork<T> {
     /// hyper ignores the end of the input, and the request watches for it.
     pub fn poll_end(&self, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.lock();
+        // A parked query has no HTTP layer that would notice. The error stays, to end the connection too.
+        if let Some(error) = &inner.failed {
+            return Poll::Ready(Err(error.kind().into()));
+        }
         if inner.unread.is_empty() {
             if !ready!(inner.poll_read_ahead(cx))? {
                 return Poll::Ready(Ok(()));
