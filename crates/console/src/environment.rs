@@ -59,7 +59,7 @@ pub struct Counts {
     pub writes: u64,
     /// Those that took more than a second.
     pub slow_writes: u64,
-    /// Requests refused and watchers canceled because of the memory limit.
+    /// Requests refused because of the memory limit.
     pub memory_refusals: u64,
     /// Client connections closed because a request or response made no progress.
     pub stalled_connections: u64,

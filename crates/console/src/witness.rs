@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use quorate::Remedy::{DeleteWitnessRecord, MoveAway, MoveWitness, RecoverOffline, Start};
+use quorate::Remedy::{DeleteWitnessRecord, MoveAway, MoveWitness, RecoverOffline, Start, StopClone};
 use quorate::WitnessProblem;
 use quorate_admin::Id;
 use quorate_admin::doctor::Finding;
@@ -240,7 +240,7 @@ impl ProblemKind {
                      address. If they stay down, restart it with its registered --initial-advertise-peer-urls, and then use \
                      `quorate member update`."
                 ),
-                vec![(Start, None)],
+                vec![(Start, None), on(name, StopClone)],
             ),
             ProblemKind::UnsafeStore => (MOVE.to_owned(), vec![(MoveWitness, None)]),
             ProblemKind::StoredVerdict => (

@@ -137,6 +137,12 @@ mod servers {
         check_selected("witness", [239, 4883, 6623, 12173, 1657], &[Excuse::JoinedTwin]);
     }
 
+    /// A clone at an unregistered address leads a fork, and the only voter is wiped while a member joins it.
+    #[test]
+    fn pairs_that_once_had_the_wrong_remedy_with_a_witness() {
+        check_selected("witness", [4864, 12073], &[Excuse::UnrefusableClone]);
+    }
+
     /// A takeover with a slow store needed one more read, and `doctor` counted a disputed store.
     #[test]
     fn pairs_that_once_refuted_doctor_with_a_witness() {

@@ -5,7 +5,7 @@ use quorate_raft::quorum::has_quorum;
 
 use super::{Cause, fork};
 use crate::history::Relation;
-use crate::rejoin::{Applicant, Reply, View, hash};
+use crate::rejoin::{Applicant, Outage, Reply, View, hash};
 
 /// The ID that a recovered cluster lists among its removed members, as the proof that it succeeds the cluster with this
 /// ID and history ID. Clusters with the same settings share the former, so that alone must not stop one. Later
@@ -96,9 +96,16 @@ impl Running {
             return Some(Cause::OtherHistory(relation));
         }
         if own.last == LogId::ZERO || own.config.voters.is_empty() {
-            return views()
-                .any(|view| view.cluster != own.cluster)
-                .then_some(Cause::SettingsDiffer);
+            // A member without a configuration has joined a running cluster, so that has lost its data since.
+            let cause = if own.config.voters.is_empty() && views().all(|view| view.last == LogId::ZERO) {
+                Cause::NoQuorum(Outage {
+                    is_permanent: false,
+                    survivor: None,
+                })
+            } else {
+                Cause::SettingsDiffer
+            };
+            return views().any(|view| view.cluster != own.cluster).then_some(cause);
         }
         let replies = [replies, &[Reply::Member(own.clone())]].concat();
         Some(fork::explain_outage(&replies))

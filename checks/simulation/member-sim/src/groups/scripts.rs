@@ -165,7 +165,7 @@ fn a_request_that_a_starting_host_has_held_gets_its_whole_timeout() {
         let write = async {
             let began = Instant::now();
             let write = host.call(SETTLING, async |groups| {
-                groups.get(AIMED).unwrap().propose(Vec::new()).await
+                groups.get(AIMED).unwrap().propose(Default::default()).await
             });
             write.await.unwrap().unwrap_err();
             began.elapsed()
