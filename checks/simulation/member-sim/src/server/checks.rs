@@ -223,7 +223,14 @@ impl Cluster<'_> {
             };
             let what = format!("{label} serves a wrong value");
             let agrees = |other: &String| Some(answers.get(other)?.get(number)? == value);
-            let votes = self.voters().iter().filter(|it| agrees(&it.label) == Some(true));
+            // The winners have equal stores. One of them may have withdrawn since, because its disk is full.
+            let has_won = |other: &String| compared.get(other) == Some(&false);
+            let is_winning = compared.keys().any(|it| has_won(it) && agrees(it) == Some(true));
+            let shares_forgery = |it: &Machine| is_winning && has_won(&it.label) && it.is_falsified.get();
+            let votes = self
+                .voters()
+                .iter()
+                .filter(|it| agrees(&it.label).unwrap_or_else(|| shares_forgery(it)));
             let is_disputed = compared.keys().any(|other| agrees(other) == Some(false));
             let is_undecided = compared.values().all(|has_differed| *has_differed);
             let excuse = match compared.get(label) {

@@ -95,10 +95,14 @@ impl<'a> Cluster<'a> {
         {
             return None;
         }
-        let mut machines = [&self.members[..], &self.clones.borrow()].concat();
-        machines.retain(|it| it.cluster() == responder.cluster());
+        let (cluster, mut machines) = (
+            responder.cluster(),
+            [&self.members[..], &self.clones.borrow()].concat(),
+        );
         let unaware = self.with_latent_faults(victim).await;
         let failures = examine(responder).await?.tolerated_failures;
+        // A member may have started meanwhile.
+        machines.retain(|it| it.cluster() == cluster);
         (failures > 0).then(|| Claim {
             failures,
             responder: responder.label.clone(),
