@@ -403,11 +403,11 @@ fn only_the_first_and_undisputed_checkpoint_of_a_replica_gives_way_to_its_restor
             machine,
         };
         let [old, new] = ["a", "b"].map(|text| text.repeat(64 << 10));
-        member.machine.apply(LogId::new(1, 1), &"first".into());
-        if had_file {
-            super::flush(&mut member.machine).unwrap();
+        // On a shared disk, the machine would not have saved its initial state.
+        if !had_file {
+            member.disk.remove(CHECKPOINT).unwrap();
         }
-        member.machine.apply(LogId::new(1, 2), &old.clone().into());
+        member.machine.apply(LogId::new(1, 1), &old.clone().into());
         assert_eq!(member.restore(&new, disposal).is_ok(), is_restored);
         assert_eq!(member.files_with(&old).len(), copies);
     }
