@@ -134,7 +134,7 @@ mod servers {
     /// directory, a repair's only source cannot catch up, and an address leads to a twin.
     #[test]
     fn pairs_that_once_had_no_remedy_with_a_witness() {
-        check_selected("witness", [239, 67603, 6623, 12173, 1657], &[Excuse::JoinedTwin]);
+        check_selected("witness", [239, 4323, 6623, 12173, 1657], &[Excuse::JoinedTwin]);
     }
 
     /// A clone at an unregistered address leads a fork, and the only voter is wiped while a member joins it.
