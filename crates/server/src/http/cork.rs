@@ -195,17 +195,17 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
         if released || inner.gathered.len() + length > LIMIT {
             ready!(inner.poll_drain(cx))?;
         }
-        let allowed = if released {
-            length
-        } else {
-            ready!(inner.writer.poll_allowance(cx, length))
-        };
+        let allowed = ready!(inner.writer.poll_allowance(cx, length));
         if released || length > LIMIT {
             inner.unflushed = true;
-            let written =
-                ready!(Pin::new(&mut inner.socket).poll_write_vectored(cx, &first_bytes(from, allowed)))?;
-            inner.writer.written += written;
-            return Poll::Ready(Ok(written));
+            let result = Pin::new(&mut inner.socket).poll_write_vectored(cx, &first_bytes(from, allowed));
+            if let Poll::Ready(Ok(written)) = result {
+                inner.writer.written += written;
+            }
+            if released {
+                inner.writer.end_write();
+            }
+            return result;
         }
         // What gathers is not split, so it may exceed the turn a little.
         inner.writer.written += length;
@@ -335,7 +335,13 @@ mod tests {
     async fn a_small_write_passes_large_ones_and_a_stalled_peer_holds_no_turn() {
         const SIZE: usize = 1 << 20;
         // HTTP/2 writes frames, and HTTP/1 whole bodies.
-        for piece in [1000, 16_393, SIZE] {
+        for (piece, is_websocket) in [
+            (1000, false),
+            (16_393, false),
+            (SIZE, false),
+            (16_388, true),
+            (SIZE, true),
+        ] {
             let (turns, total) = (WriteTurns::default(), Arc::new(AtomicUsize::new(0)));
             let send = |mut left: usize, capacity| {
                 let (socket, peer) = duplex(capacity);
@@ -349,7 +355,12 @@ mod tests {
                             left -= written;
                         }
                     };
-                    drive(std::pin::pin!(writing), &cork).await;
+                    if is_websocket {
+                        drive(std::pin::pin!(async {}), &cork).await;
+                        writing.await;
+                    } else {
+                        drive(std::pin::pin!(writing), &cork).await;
+                    }
                     total.load(Relaxed)
                 })
             };

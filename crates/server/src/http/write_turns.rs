@@ -93,6 +93,15 @@ impl Writer {
         }
     }
 
+    /// Replaces [`end_poll`](Writer::end_poll) for a connection whose polls are not seen. Its turn lasts for one write.
+    pub fn end_write(&mut self) {
+        let written = std::mem::take(&mut self.written);
+        if let State::Granted(mut turn) = std::mem::replace(&mut self.state, State::Idle) {
+            let used = turn.split(written);
+            tokio::spawn(tokio::task::yield_now().map(|()| drop(used)));
+        }
+    }
+
     /// Gives up the turn, or the place in the queue.
     pub fn leave(&mut self) {
         self.state = State::Idle;
