@@ -204,13 +204,19 @@ fn readers_outlive_a_defragmentation_and_any_number_of_restores() {
     }
     let defragmentation = store.kv.defragment();
     store.flush();
-    assert_eq!(defragmentation.end(), None, "the old files still take space");
+    assert_eq!(
+        defragmentation.end(),
+        Some(Ok(())),
+        "it does not wait for readers"
+    );
     for (digest, hash, stream, bytes) in readers {
         assert_eq!(digest().unwrap(), u64::from(hash));
         assert!(read(stream) == bytes);
     }
-    store.flush();
-    assert_eq!(defragmentation.end(), Some(Ok(())));
+    assert!(
+        store.kv.job(false).is_some(),
+        "the old files are closed afterwards"
+    );
 }
 
 #[test]

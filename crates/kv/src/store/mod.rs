@@ -516,8 +516,10 @@ impl Store {
             self.auto_rewrite.done(self.allocated()?);
             self.requests.end(true);
         }
-        // The disk has the space back only when the old file is closed, after its last reader.
-        if self.rewrite.is_none() && self.replaced_files.is_empty() {
+        // The disk has the space back when the old file is closed. A request waits for that, but not for a reader, which
+        // may be a slow client.
+        let is_read = |replaced: &ReplacedFile| replaced.views.are_in_use();
+        if self.rewrite.is_none() && self.replaced_files.iter().all(is_read) {
             self.requests.end(false);
         }
         Ok(())

@@ -311,22 +311,22 @@ async fn what_can_never_fit_is_refused() {
 }
 
 #[tokio::test]
-async fn a_list_is_unaffected_by_deletion_compaction_and_defragmentation() {
+async fn slow_downloads_outlast_deletion_compaction_and_defragmentation() {
     let one = start(NEVER).await;
     fill(&one, 60, 200_000).await;
     let expected = ok(kv(&one).range(all())).await;
     let response = call(&narrow(one.address).await, RANGE, &all()).await;
+    let mut snapshot = ok(Maintenance::new(narrow(one.address).await).snapshot(pb::SnapshotRequest {})).await;
+    next(&mut snapshot).await;
     let delete = pb::DeleteRangeRequest {
         range_end: "b".into(),
         ..deletion("a")
     };
     let revision = ok(one.kv().delete_range(delete)).await.header.unwrap().revision;
     ok(one.kv().compact(compact_to(revision))).await;
-    let mut maintenance = one.maintenance();
-    let defragmented =
-        tokio::spawn(async move { ok(maintenance.defragment(pb::DefragmentRequest {})).await });
+    in_time(ok(one.maintenance().defragment(pb::DefragmentRequest {}))).await;
     assert!(pb::RangeResponse::decode(message_of(response).await).unwrap() == expected);
-    in_time(defragmented).await.unwrap();
+    while in_time(snapshot.message()).await.unwrap().is_some() {}
 }
 
 #[tokio::test]
