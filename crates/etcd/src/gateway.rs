@@ -35,9 +35,7 @@ use tokio::time::{Instant, timeout_at};
 use tokio_stream::{Stream, StreamExt};
 use tonic::codegen::http::header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE};
 use tonic::codegen::http::request::Parts;
-use tonic::codegen::http::{
-    HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode, Version,
-};
+use tonic::codegen::http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, StatusCode};
 use tonic::{Code, Status};
 
 use crate::caller::{self, Peer, request_from};
@@ -50,6 +48,7 @@ use crate::time_limit::{self, UntilDeadline};
 use crate::transfer::{self, Admitted, Outgoing, SharedUpload};
 use body::{Lines, MAX_INLINE};
 pub use chunks::ChunkJoiner;
+use chunks::Chunking;
 use encoder::JsonEncoder;
 
 const JSON: &str = "application/json";
@@ -121,8 +120,7 @@ fn takes_many(call: &str) -> bool {
 async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
     let limit = limit(&api.shared);
     let (parts, body) = request.into_parts();
-    let is_chunked = |_: &_| parts.version == Version::HTTP_11 && !websocket::is_asked_for(&parts.headers);
-    let joiner = parts.extensions.get::<ChunkJoiner>().filter(is_chunked).cloned();
+    let chunking = Chunking::of(&parts);
     let caller = identify(&parts);
     let mut attempt = Attempt::begin(&api.shared.handles, &caller);
     let deadline = match parts.method {
@@ -132,7 +130,7 @@ async fn serve(api: Api, call: &str, request: Request<Body>) -> Response<Body> {
     };
     let mut response = match deadline {
         Ok(deadline) => {
-            let served = dispatch(api.clone(), call, &mut attempt, body, limit, deadline, joiner);
+            let served = dispatch(api.clone(), call, &mut attempt, body, limit, deadline, chunking);
             match deadline {
                 Some(at) => timeout_at(at, served)
                     .await
@@ -259,7 +257,7 @@ async fn dispatch(
     body: Body,
     limit: usize,
     deadline: Option<Instant>,
-    joiner: Option<ChunkJoiner>,
+    chunking: Chunking,
 ) -> Response<Body> {
     let (caller, upload) = (attempt.caller, SharedUpload::new(&api));
     let length = body
@@ -274,14 +272,18 @@ async fn dispatch(
     ));
     match call {
         "watch" => match api
-            .open_watch_as(
-                Some(&watch::FORMAT),
+            .open_watch(
+                &watch::FORMAT,
                 messages(body, limit, upload),
                 caller::without_leader_check(caller),
             )
             .await
         {
-            Ok(responses) => of_lines(watch::lines(UntilDeadline::new(responses, deadline), joiner)),
+            Ok(responses) => of_lines(watch::lines(
+                api,
+                UntilDeadline::new(responses, deadline),
+                chunking,
+            )),
             Err(status) => stream_failed(&status),
         },
         "lease/keepalive" => {
@@ -305,7 +307,9 @@ async fn dispatch(
         },
         "election/observe" => match collected::<LeaderRequest>(&api, body, upload).await {
             Ok(request) => match body::first(api.observe_leader(request.name, caller.clone())).await {
-                Ok(responses) => streamed(responses, deadline).map(|body| chunks::whole_frames(body, joiner)),
+                Ok(responses) => {
+                    streamed(responses, deadline).map(|body| chunks::whole_frames(body, chunking))
+                }
                 Err(status) => stream_failed(&status),
             },
             Err(status) => stream_failed(&status),

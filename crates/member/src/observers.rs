@@ -57,6 +57,7 @@ impl Observer for Observers {
             backup.opened(&*disk, kv.applied().index, kv.revision());
         }
         self.records.events.store_opened(kv);
+        kv.keep_event_views(self.budget.events.clone(), self.budget.event_capacity);
         self.records.journal.attach(disk);
         self.zookeeper.clone().follow_large_changes(kv);
         self.recorder.skip_to(kv.revision());

@@ -9,6 +9,8 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::task::{Context, Poll, ready};
 
 use axum::body::Body;
+use axum::http::Version;
+use axum::http::request::Parts;
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Notify;
@@ -37,22 +39,45 @@ impl ChunkJoiner {
             frame_size: 0,
         }
     }
+}
+
+/// How the frames of a response become chunks.
+#[derive(Clone)]
+pub(super) enum Chunking {
+    Joined(ChunkJoiner),
+    /// Another program's HTTP server makes a chunk of each frame.
+    PerFrame,
+    /// The protocol has no chunks.
+    None,
+}
+
+impl Chunking {
+    pub fn of(request: &Parts) -> Chunking {
+        match request.extensions.get::<ChunkJoiner>() {
+            _ if super::websocket::is_asked_for(&request.headers) => Chunking::None,
+            Some(joiner) if request.version == Version::HTTP_11 => Chunking::Joined(joiner.clone()),
+            Some(_) => Chunking::None,
+            None => Chunking::PerFrame,
+        }
+    }
 
     /// Makes one chunk of the next frames, which must have exactly `length` bytes. The body itself must await this, so that
     /// the HTTP layer has all earlier frames. That flushes them, and its next byte then begins a chunk.
-    pub(super) async fn join(&self, length: usize) {
-        self.0.requested.store(length, SeqCst);
-        self.0.begun.notified().await;
+    pub async fn join(&self, length: usize) {
+        if let Chunking::Joined(ChunkJoiner(shared)) = self {
+            shared.requested.store(length, SeqCst);
+            shared.begun.notified().await;
+        }
     }
 }
 
 /// Keeps each frame of a body in one chunk, although a large frame is sent in several transfers.
-pub(super) fn whole_frames(body: Body, joiner: Option<ChunkJoiner>) -> Body {
+pub(super) fn whole_frames(body: Body, chunking: Chunking) -> Body {
     Body::from_stream(body.into_data_stream().then(move |frame| {
-        let joiner = joiner.clone();
+        let chunking = chunking.clone();
         async move {
-            if let (Some(joiner), Ok(length @ 1..)) = (joiner, frame.as_ref().map(Bytes::len)) {
-                joiner.join(length).await;
+            if let Ok(length @ 1..) = frame.as_ref().map(Bytes::len) {
+                chunking.join(length).await;
             }
             frame
         }

@@ -11,20 +11,23 @@ use bytes::Bytes;
 use quorate_kv::watch::{Format, Slice, WatchResponse};
 use quorate_kv::{Event, EventKind, KeyValue};
 use quorate_proto::json;
+use quorate_replica::budget::Reservation;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-use super::ChunkJoiner;
 use super::body::only_error;
+use super::chunks::Chunking;
 use super::encoder::append_base64;
-use crate::grpc::FramedResponse;
+use crate::grpc::{Api, FramedResponse};
 use crate::transfer::holding;
 
 /// A longer line is sent in pieces of about this size.
 const PIECE: usize = 16 << 10;
-/// The most bytes that the transport may hold.
+/// Where pieces cannot be joined, a line of up to this size is built as a whole.
+const MAX_WHOLE: usize = 256 << 10;
+/// The most bytes that the transport may hold, unless they are one line.
 const WINDOW: usize = 3 * PIECE;
 /// Other tasks get a turn whenever this many events have been measured.
 const MEASURED_AT_ONCE: usize = 1024;
@@ -33,11 +36,11 @@ const END: &[u8] = b"]}}\n";
 
 pub(super) static FORMAT: Format = Format(|event, range, out| encode(event, true, range, out));
 
-/// A frame, with the length of its line if it is the first of several.
-type Piece = io::Result<(Bytes, Option<usize>)>;
+/// A frame, with the length of its line if it is the first of several, or with the memory of a whole line.
+type Piece = io::Result<(Bytes, Option<usize>, Option<Reservation>)>;
 
 /// A line for each response. No frame contains parts of two lines.
-pub(super) fn lines<S>(responses: S, joiner: Option<ChunkJoiner>) -> Body
+pub(super) fn lines<S>(api: Api, responses: S, chunking: Chunking) -> Body
 where
     S: Stream<Item = Result<FramedResponse, Status>> + Send + Unpin + 'static,
 {
@@ -45,6 +48,13 @@ where
     let writer = Writer {
         out: Vec::new(),
         length: None,
+        api,
+        max_whole: if matches!(chunking, Chunking::PerFrame) {
+            MAX_WHOLE
+        } else {
+            PIECE
+        },
+        memory: None,
         is_inside_line: false,
         window: Arc::new(Semaphore::new(WINDOW)),
         sender: sender.clone(),
@@ -57,11 +67,11 @@ where
     });
     // The reader of the body charges each frame to the budget.
     Body::from_stream(ReceiverStream::new(pieces).then(move |piece: Piece| {
-        let joiner = joiner.clone();
+        let chunking = chunking.clone();
         async move {
-            let (bytes, length) = piece?;
-            if let Some((joiner, length)) = joiner.zip(length) {
-                joiner.join(length).await;
+            let (bytes, length, _memory) = piece?;
+            if let Some(length) = length {
+                chunking.join(length).await;
             }
             io::Result::Ok(bytes)
         }
@@ -73,6 +83,10 @@ struct Writer {
     out: Vec<u8>,
     /// The length of the current line, until its first piece is sent.
     length: Option<usize>,
+    api: Api,
+    max_whole: usize,
+    memory: Option<Reservation>,
+    /// Whether a line is being sent in pieces.
     is_inside_line: bool,
     window: Arc<Semaphore>,
     sender: mpsc::Sender<Piece>,
@@ -107,9 +121,8 @@ impl Writer {
         }
         let all = || -> Box<dyn Iterator<Item = &Arc<Event>> + Send> { Box::new(events.iter()) };
         // Few events are one piece, so they need not be measured.
-        let (mut length, mut piece) = (None, usize::MAX / 2);
+        let mut length = None;
         if events.bytes() > PIECE {
-            piece = PIECE;
             for (n, event) in (1..).zip(all()) {
                 *length.get_or_insert(0) += encode(event, *prev_kv, 0..0, &mut self.out);
                 if n % MEASURED_AT_ONCE == 0 {
@@ -117,7 +130,12 @@ impl Writer {
                 }
             }
         }
-        self.begin(framed, length);
+        self.begin(framed, length).await;
+        let piece = if self.is_inside_line {
+            PIECE
+        } else {
+            usize::MAX / 2
+        };
         // The first event has no comma.
         let mut from = 1;
         for event in all() {
@@ -137,11 +155,13 @@ impl Writer {
     async fn slice(&mut self, framed: &FramedResponse, slice: &Slice) {
         let is_first = slice.offset == 0;
         if is_first {
-            self.begin(framed, Some(slice.total));
+            self.begin(framed, Some(slice.total)).await;
         }
         for piece in slice.bytes[usize::from(is_first)..].chunks(PIECE) {
             self.out.extend_from_slice(piece);
-            self.flush().await;
+            if self.is_inside_line {
+                self.flush().await;
+            }
         }
         if slice.offset + slice.bytes.len() == slice.total {
             self.end().await;
@@ -154,13 +174,22 @@ impl Writer {
     }
 
     /// Begins a line whose events have this length, with a comma before each.
-    fn begin(&mut self, framed: &FramedResponse, length: Option<usize>) {
+    async fn begin(&mut self, framed: &FramedResponse, length: Option<usize>) {
         self.head(framed);
         // The events are the last field, so they go before the closing brace.
         self.out.pop();
         self.out.extend_from_slice(br#","events":["#);
-        self.length = length.map(|length| self.out.len() + length - 1 + END.len());
-        self.is_inside_line = true;
+        let Some(length) = length.map(|length| self.out.len() + length - 1 + END.len()) else {
+            return;
+        };
+        if length > self.max_whole {
+            (self.length, self.is_inside_line) = (Some(length), true);
+        } else if length > PIECE {
+            // A client gets more memory only when it has read the previous lines.
+            drop(self.window.acquire_many(WINDOW as u32).await);
+            self.memory = Some(self.api.budget().reserve_response(length).await);
+            self.out.reserve(length);
+        }
     }
 
     async fn end(&mut self) {
@@ -176,11 +205,13 @@ impl Writer {
             .clone()
             .acquire_many_owned(piece.len().min(WINDOW) as u32);
         let permits = permits.await.expect("it is never closed");
+        let piece = (
+            holding(piece.into(), permits),
+            self.length.take(),
+            self.memory.take(),
+        );
         // If the client is gone, this task is about to end.
-        let _ = self
-            .sender
-            .send(Ok((holding(piece.into(), permits), self.length.take())))
-            .await;
+        let _ = self.sender.send(Ok(piece)).await;
     }
 }
 

@@ -2,6 +2,7 @@
 //! keys: the client that created the first one holds the lock or leads. The keys are those that etcd's
 //! libraries make, so both work together.
 
+mod key_events;
 mod observe;
 mod queue;
 

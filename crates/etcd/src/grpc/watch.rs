@@ -32,7 +32,7 @@ use crate::caller;
 use crate::errors::status;
 use body::WatchBody;
 use framing::FrameSink;
-pub(crate) use framing::{FrameCache, FramedResponse};
+pub(crate) use framing::{FORMAT, FrameCache, FramedResponse};
 
 /// The service's only call.
 pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
@@ -66,10 +66,7 @@ impl WatchService {
         let (mut parts, body) = request.into_parts();
         let caller = caller::from_metadata(&parts.headers, parts.extensions.remove());
         let requests = Streaming::new_request(ProstDecoder::default(), body, encoding, Some(self.limit));
-        let responses = self
-            .api
-            .open_watch_as(Some(&framing::FORMAT), requests, caller)
-            .await?;
+        let responses = self.api.open_watch(&FORMAT, requests, caller).await?;
         let mut response = http::Response::new(Body::new(WatchBody::new(responses)));
         let kind = HeaderValue::from_static("application/grpc");
         response.headers_mut().insert(header::CONTENT_TYPE, kind);
@@ -120,17 +117,10 @@ pub(super) fn encoding(headers: &HeaderMap) -> Result<Option<CompressionEncoding
 impl Api {
     /// Opens a watch stream over any source of requests. The end of the requests does not end the stream,
     /// since a client without further requests may still listen. Dropping the receiver ends it.
-    pub async fn open_watch<R>(&self, requests: R, caller: Caller) -> Result<Responses, Status>
-    where
-        R: Stream<Item = Result<pb::WatchRequest, Status>> + Send + Unpin + 'static,
-    {
-        self.open_watch_as(None, requests, caller).await
-    }
-
-    /// Like [`open_watch`](Api::open_watch). With a format, large responses come in slices.
-    pub async fn open_watch_as<R>(
+    /// Large responses come in slices of `format`.
+    pub async fn open_watch<R>(
         &self,
-        format: Option<&'static Format>,
+        format: &'static Format,
         mut requests: R,
         caller: Caller,
     ) -> Result<Responses, Status>
@@ -192,14 +182,13 @@ where
         bytes += size(&next);
         batch.push(next);
     }
-    let mut has_caught_up = false;
+    let mut revision = None;
     for request in batch {
         match request?.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                if create.start_revision == 0 && !std::mem::replace(&mut has_caught_up, true) {
-                    control.catch_up().await;
-                }
-                control.create_caught_up(convert::watch(create)).await;
+                control
+                    .create_in_batch(convert::watch(create), &mut revision)
+                    .await;
             }
             Some(RequestUnion::CancelRequest(cancel)) => control.cancel(cancel.watch_id).await,
             Some(RequestUnion::ProgressRequest(_)) => control.request_progress().await,

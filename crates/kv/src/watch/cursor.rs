@@ -16,6 +16,7 @@ use super::groups::Filter;
 use super::outline::Outline;
 use super::{Events, Meter, WatchResponse, event_bytes, lock};
 use crate::error::Error;
+use crate::reserved;
 use crate::rules::range::Reader;
 use crate::store::chain::Place;
 use crate::store::row::Changes;
@@ -52,6 +53,7 @@ pub(super) type SharedOutline = Arc<Mutex<Arc<Outline>>>;
 pub struct Span {
     pub(super) places: Range<Place>,
     pub(super) filter: Filter,
+    /// Whether its watchers get no reserved keys, whose compactions then do not matter.
     pub(super) hides_reserved: bool,
     pub(super) fragment_bytes: usize,
     pub(super) epoch: Arc<Epoch>,
@@ -143,12 +145,16 @@ impl Cursor {
     /// Takes a step. It may return a response, whose events are a slice of about `window` bytes if there is a format.
     ///
     /// # Errors
-    /// If the store cannot be read, or the events are compacted and their epoch has lost its view.
+    /// If the store cannot be read or was rebuilt, or the events are compacted and their epoch has lost its view.
     pub fn step(&mut self, latest: &EventView, window: usize) -> Result<Option<WatchResponse>, Error> {
         let kept = self.span.epoch.kept();
         let view = kept.as_deref().unwrap_or(latest);
         let reader = view.view.reader();
-        if !self.span.epoch.is_intact(view, self.at.next.0) || reader.latest < self.head.revision {
+        let is_intact = self
+            .span
+            .epoch
+            .is_intact(view, self.at.next.0, self.span.hides_reserved);
+        if !is_intact || reader.latest < self.head.revision {
             return Err(Error::Compacted);
         }
         if self.span.extend_outline(reader, window)? {
@@ -305,7 +311,7 @@ impl Span {
                 }
                 let (key, _) = row.changed_key()?;
                 read += ROW_BYTES + key.len();
-                if !filter.scope.contains(key) {
+                if !filter.scope.contains(key) || self.hides_reserved && reserved::is_key(key) {
                     continue;
                 }
                 let event = reader.past_event(row.key, row.value()?, filter.prev_kv, &self.epoch.horizons)?;

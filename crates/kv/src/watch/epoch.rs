@@ -2,14 +2,11 @@
 //! compaction ends an epoch that is still held, the epoch keeps a view from before any rows were removed. So a slow
 //! reader pins nothing unless a compaction overtakes it, and all readers that it overtakes share one view.
 
-use std::sync::{Arc, Mutex, Weak};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
-use super::lock;
+use super::{Charge, Meter, lock};
 use crate::keyspace::Horizons;
 use crate::rules::read_view::ReadView;
-
-/// This many views are kept, whatever their size.
-const MIN_VIEWS: usize = 2;
 
 /// The store at one moment, for a [`Cursor`](super::Cursor).
 #[derive(Debug)]
@@ -17,25 +14,29 @@ pub struct EventView {
     pub(crate) view: ReadView,
     /// Only the compactions that have been flushed can have removed rows.
     pub(crate) flushed: Horizons,
+    pub(crate) rebuilds: u64,
 }
 
 #[derive(Debug, Default)]
 pub(crate) struct Epoch {
     pub(super) horizons: Horizons,
-    kept: Mutex<Option<Arc<EventView>>>,
+    /// How often the store had been rebuilt.
+    pub(crate) rebuilds: u64,
+    kept: Mutex<Option<(Arc<EventView>, Charge)>>,
 }
 
 impl Epoch {
     pub(super) fn kept(&self) -> Option<Arc<EventView>> {
-        lock(&self.kept).clone()
+        lock(&self.kept).as_ref().map(|(view, _)| view.clone())
     }
 
     /// Whether `view` has the same events from this revision on, with the same previous versions.
-    pub(super) fn is_intact(&self, view: &EventView, revision: i64) -> bool {
+    pub(super) fn is_intact(&self, view: &EventView, revision: i64, only_etcd: bool) -> bool {
         let all =
             |of: &Horizons| [None, of.own[0], of.own[1]].map(|own| own.map_or(of.etcd, |own| own.compacted));
-        let mut pairs = all(&view.flushed).into_iter().zip(all(&self.horizons));
-        pairs.all(|(now, then)| now <= then || now < revision)
+        let pairs = all(&view.flushed).into_iter().zip(all(&self.horizons));
+        let mut pairs = pairs.take(if only_etcd { 1 } else { usize::MAX });
+        view.rebuilds == self.rebuilds && pairs.all(|(now, then)| now <= then || now < revision)
     }
 }
 
@@ -52,8 +53,10 @@ impl Eq for Epoch {}
 #[derive(Debug, Default)]
 pub(crate) struct Epochs {
     pub(crate) current: Arc<Epoch>,
-    /// Earlier ones with the sizes of their views, oldest first.
-    ended: Vec<(Weak<Epoch>, usize)>,
+    /// Earlier ones that have a view, oldest first.
+    ended: Vec<Weak<Epoch>>,
+    /// The pool of these views, and its size. Without one, no view is kept.
+    pub(crate) pool: OnceLock<(Meter, usize)>,
 }
 
 impl Epochs {
@@ -61,23 +64,40 @@ impl Epochs {
         self.current.horizons == *horizons
     }
 
-    /// Begins an epoch at the horizons of `now`. The oldest epochs lose their views if all have more than `max_bytes`.
-    pub(crate) fn begin(&mut self, now: EventView, max_bytes: usize) {
-        let next = Epoch {
-            horizons: now.view.horizons(),
-            kept: Mutex::default(),
+    /// Begins an epoch at the horizons of `now`. Older views give way to a new one if the pool is full.
+    pub(crate) fn begin(&mut self, now: EventView) {
+        let ended = self.replace(now.view.horizons(), now.rebuilds);
+        let Some((meter, capacity)) = self.pool.get().filter(|_| Arc::strong_count(&ended) > 1) else {
+            return;
         };
-        let bytes = now.view.pinned_memory().map(|(_, bytes)| bytes).sum();
-        self.ended.push((Arc::downgrade(&self.current), bytes));
-        *lock(&self.current.kept) = Some(Arc::new(now));
-        self.current = Arc::new(next);
-        self.ended.retain(|(epoch, _)| epoch.strong_count() > 0);
-        while self.ended.len() > MIN_VIEWS
-            && self.ended.iter().map(|(_, bytes)| bytes).sum::<usize>() > max_bytes
-        {
-            if let Some(oldest) = self.ended.remove(0).0.upgrade() {
-                *lock(&oldest.kept) = None;
-            }
+        let charge = meter.charge(now.view.pinned_memory().map(|(_, bytes)| bytes).sum());
+        *lock(&ended.kept) = Some((Arc::new(now), charge));
+        self.ended.retain(|older| {
+            let Some(older) = older.upgrade() else {
+                return false;
+            };
+            lock(&older.kept).take_if(|_| meter.bytes() > *capacity).is_none()
+        });
+        self.ended.push(Arc::downgrade(&ended));
+    }
+
+    /// The store is damaged. No cursor may read on from it, or complete a response from its replacement.
+    pub(crate) fn invalidate(&mut self) {
+        self.replace(self.current.horizons, self.current.rebuilds + 1);
+        for ended in self.ended.drain(..).filter_map(|ended| ended.upgrade()) {
+            *lock(&ended.kept) = None;
         }
+    }
+
+    fn replace(&mut self, horizons: Horizons, rebuilds: u64) -> Arc<Epoch> {
+        let kept = Mutex::default();
+        std::mem::replace(
+            &mut self.current,
+            Arc::new(Epoch {
+                horizons,
+                rebuilds,
+                kept,
+            }),
+        )
     }
 }

@@ -139,6 +139,7 @@ impl World {
         let mut hub = Hub::new(options, kv.revision(), kv.compacted_revision());
         if let Some(bytes) = pool {
             hub = hub.with_pool(bytes);
+            kv.keep_event_views(Default::default(), 4 * bytes);
         }
         let streams: Vec<StreamId> = (0..3).map(|_| hub.open()).collect();
         World {

@@ -2,11 +2,12 @@
 
 use std::sync::Arc;
 
+use quorate_base::StateMachine;
 use quorate_kv::watch::{Cursor, Format, Hub, HubOptions, Meter, StreamId, WatchRequest, WatchResponse};
 use quorate_kv::*;
 use quorate_testkit::disk::MemDisk;
 
-use crate::support::{apply, jobs, put, text};
+use crate::support::{apply, jobs, put, snapshot, text};
 
 const POOL: usize = 64 << 10;
 const WINDOW: usize = 1000;
@@ -90,6 +91,7 @@ impl Member {
         jobs(&mut kv, true);
         kv.take_events();
         let meter = Meter::default();
+        kv.keep_event_views(meter.clone(), POOL);
         let hub = Hub::new(HubOptions::default(), kv.revision(), 0)
             .with_meter(meter.clone())
             .with_pool(POOL);
@@ -156,7 +158,11 @@ fn a_delete_and_a_compaction_in_one_batch_cancel_no_watcher() {
     let (all, other) = (member.watch("a", "b", 0), member.watch("b", "c", 0));
     member.delete();
     member.put_and_compact("c");
-    assert_eq!((member.hub.watchers(), member.meter.bytes()), ((2, 0), 0));
+    assert_eq!(member.hub.watchers(), (2, 0));
+    assert!(
+        (1..POOL).contains(&member.meter.bytes()),
+        "only the view is in memory"
+    );
     assert_eq!(member.hub.next(other), None, "it does not even read the store");
     let [response] = &member.responses(all)[..] else {
         panic!("a revision is one response")
@@ -166,6 +172,7 @@ fn a_delete_and_a_compaction_in_one_batch_cancel_no_watcher() {
         .iter()
         .map(|event| event.prev_kv.clone().unwrap().key);
     assert!(previous.eq((0..3000).map(key)));
+    assert_eq!(member.meter.bytes(), 0);
 }
 
 #[test]
@@ -208,10 +215,36 @@ fn a_watcher_that_many_compactions_overtake_is_canceled_without_later_events() {
     let mut member = Member::new(0);
     let slow = member.watch("a", "b", 0);
     for _ in 0..4 {
+        apply(&mut member.kv, &Command::Put(put("c", "v".repeat(POOL / 5 * 2)))).unwrap();
         member.put_and_compact("a");
+        assert!(
+            (POOL / 5 * 2..POOL).contains(&member.meter.bytes()),
+            "older views give way"
+        );
     }
     member.hub.request_progress(slow);
     let responses = member.responses(slow);
-    assert_eq!((responses[0].canceled, responses[0].compact_revision), (true, 5));
+    assert_eq!((responses[0].canceled, responses[0].compact_revision), (true, 9));
     assert!(responses.iter().all(|response| response.events.is_empty()));
+}
+
+#[test]
+fn a_response_continues_after_a_snapshot_but_not_after_a_repair() {
+    for is_compacted in [false, true] {
+        let mut member = Member::new(100);
+        let stream = member.watch("a", "b", 0);
+        member.delete();
+        member.hub.publish(&member.kv.take_events().unwrap());
+        if is_compacted {
+            member.put_and_compact("c");
+        }
+        let mut cursor = Cursor::new(member.hub.next(stream).unwrap(), Some(&FORMAT));
+        let kv = &mut member.kv;
+        while cursor.step(&kv.event_view(), WINDOW).unwrap().is_none() {}
+        let copy = snapshot(kv);
+        kv.restore(kv.applied(), &mut &copy[..]).unwrap();
+        assert!(cursor.step(&kv.event_view(), WINDOW).unwrap().is_some());
+        kv.rebuild(kv.applied(), &mut &copy[..]).unwrap();
+        assert_eq!(cursor.step(&kv.event_view(), WINDOW), Err(Error::Compacted));
+    }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proptest::prelude::*;
 use quorate_kv::consul::{self, Found, Items, Proposal, Query, Verb};
 use quorate_kv::keyspace::{self, Keyspace, Object, Restore, Restored};
-use quorate_kv::watch::{Hub, HubOptions, WatchRequest};
+use quorate_kv::watch::{Cursor, Hub, HubOptions, WatchRequest};
 use quorate_kv::{Compare, CompareOp, CompareTarget, Error, RangeRequest, Response, TxnRequest, prefix_end};
 
 use super::*;
@@ -189,6 +189,36 @@ fn check_steps(steps: &[(u8, usize, i64)]) {
         live[2] <= 2 && stored <= live.iter().sum::<usize>() + 3,
         "{stored} changes for {live:?} keys"
     );
+}
+
+#[test]
+fn a_compaction_of_the_tree_interrupts_only_its_own_cursors() {
+    for (range, expected) in ranges().into_iter().zip([Ok(1), Err(Error::Compacted)]) {
+        let mut kv = with_session();
+        own(&mut kv, keyspace::Command::Separate);
+        kv.take_events();
+        let mut hub = Hub::new(HubOptions::default(), kv.revision(), 0).with_pool(0);
+        let stream = hub.open();
+        let (key, range_end) = (range.key, range.range_end);
+        hub.create(
+            stream,
+            WatchRequest {
+                key,
+                range_end,
+                prev_kv: true,
+                ..WatchRequest::default()
+            },
+        );
+        assert!(hub.next(stream).unwrap().created);
+        apply(&mut kv, &quorate_kv::Command::Put(put("key", ""))).unwrap();
+        write(&mut kv, [create("/a", Mode::Persistent)]).unwrap();
+        hub.publish(&kv.take_events().unwrap().as_gap());
+        let revision = kv.revision();
+        own(&mut kv, keyspace::Command::Compact(Keyspace::ZooKeeper, revision));
+        jobs(&mut kv, true);
+        let step = Cursor::new(hub.next(stream).unwrap(), None).step(&kv.event_view(), 1 << 20);
+        assert_eq!(step.map(|response| response.unwrap().events.len()), expected);
+    }
 }
 
 #[test]

@@ -28,4 +28,5 @@ impl Deref for Etcd {
 pub(crate) struct Shared {
     pub hub: hub::HubClient,
     pub permitted: leases::permitted::Permitted,
+    pub watch_start: watch::start::WatchStart,
 }

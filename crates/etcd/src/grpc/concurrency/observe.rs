@@ -18,7 +18,8 @@ use tonic::codegen::http::{self, HeaderValue, header};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstDecoder;
 
-use super::queue::{self, KeyEvents, event_header};
+use super::key_events::KeyEvents;
+use super::queue::{self, event_header};
 use crate::grpc::{Api, ResponseStream, unary, watch};
 use crate::transfer::{Held, reserve_message, trailers, within_budget};
 
@@ -91,20 +92,20 @@ impl Api {
         loop {
             let (mut events, mut is_vacant) = Box::pin(self.send_first(name, caller, out)).await?;
             loop {
+                // An event may take memory, which must not wait for the client.
+                drop(Box::pin(out.reserve()).await);
                 let step: BoxFuture<'_, _> = match events.next().await? {
                     Some((
-                        header,
                         Event {
                             r#type, kv: Some(kv), ..
                         },
+                        held,
                     )) if r#type == EventType::Put as i32 => {
                         if std::mem::take(&mut is_vacant) {
-                            Box::pin(
-                                self.follow(caller, out, event_header(header, &kv), kv, None)
-                                    .map_ok(Some),
-                            )
+                            let header = event_header(events.header, &kv);
+                            Box::pin(self.follow(caller, out, header, kv, held).map_ok(Some))
                         } else {
-                            Box::pin(self.send_leader(out, header, kv, None).map_ok(|()| None))
+                            Box::pin(self.send_leader(out, events.header, kv, held).map_ok(|()| None))
                         }
                     }
                     _ => break,
@@ -133,11 +134,12 @@ impl Api {
                 false,
             ));
         }
-        let (key, end) = queue::range(name);
-        Ok((
-            self.watch_keys(caller, key, end, header.revision + 1).await?,
-            true,
-        ))
+        let (key, range_end) = queue::range(name);
+        let queue = pb::WatchCreateRequest {
+            range_end,
+            ..after(header, key)
+        };
+        Ok((self.watch_keys(caller, queue).await?, true))
     }
 
     /// Sends a new leader, and watches its key after the header's revision.
@@ -152,8 +154,7 @@ impl Api {
         // The key may share its allocation with the value.
         let key = Bytes::copy_from_slice(&kv.key);
         self.send_leader(out, header, kv, held).await?;
-        self.watch_keys(caller, key, Bytes::new(), header.revision + 1)
-            .await
+        self.watch_keys(caller, after(header, key)).await
     }
 
     async fn send_leader(
@@ -176,5 +177,14 @@ impl Api {
         }
         room.send(Box::new(Ok((leader, held))));
         Ok(())
+    }
+}
+
+/// A watcher of a key that begins after the header's revision.
+fn after(header: pb::ResponseHeader, key: Bytes) -> pb::WatchCreateRequest {
+    pb::WatchCreateRequest {
+        key,
+        start_revision: header.revision + 1,
+        ..Default::default()
     }
 }

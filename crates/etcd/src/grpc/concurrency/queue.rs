@@ -5,15 +5,12 @@
 use bytes::{BufMut, Bytes, BytesMut};
 use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::{self as pb, compare, range_request, request_op, response_op};
-use quorate_proto::mvccpb::{Event, KeyValue, event::EventType};
+use quorate_proto::mvccpb::KeyValue;
 use quorate_replica::Caller;
-use tokio_stream::StreamExt;
 use tonic::Status;
 
-use crate::caller::{self, request_from};
-use crate::errors;
+use crate::caller::request_from;
 use crate::grpc::Api;
-use crate::grpc::watch::Responses;
 
 /// A client's key in a queue. It is deleted if the client gives up waiting or hangs up.
 pub(super) struct QueueKey {
@@ -182,8 +179,13 @@ impl Api {
                 break;
             };
             let from = found.header.map_or(0, |header| header.revision);
-            let events = self.watch_keys(&place.caller, before.key, Bytes::new(), from + 1);
-            events.await?.deletion().await?;
+            let deletion = pb::WatchCreateRequest {
+                key: before.key,
+                start_revision: from + 1,
+                filters: vec![pb::watch_create_request::FilterType::Noput as i32],
+                ..Default::default()
+            };
+            self.watch_keys(&place.caller, deletion).await?.next().await?;
         }
         // The lease may have ended in the meantime.
         let own = self
@@ -210,86 +212,6 @@ impl Api {
     ) -> Result<pb::RangeResponse, Status> {
         let first = by_creation(&range(name), range_request::SortOrder::Ascend);
         Ok(self.range(request_from(caller, first)).await?.into_inner())
-    }
-
-    /// Watches keys from a revision on.
-    pub(super) async fn watch_keys(
-        &self,
-        caller: &Caller,
-        key: Bytes,
-        range_end: Bytes,
-        start_revision: i64,
-    ) -> Result<KeyEvents<'_>, Status> {
-        let create = pb::WatchCreateRequest {
-            key,
-            range_end,
-            start_revision,
-            ..Default::default()
-        };
-        let request_union = Some(pb::watch_request::RequestUnion::CreateRequest(create));
-        let requests = tokio_stream::iter([Ok(pb::WatchRequest { request_union })]);
-        let responses = Box::pin(self.open_watch(requests, caller::without_leader_check(caller))).await?;
-        let waiting = Vec::new().into_iter();
-        Ok(KeyEvents {
-            api: self,
-            responses,
-            waiting,
-        })
-    }
-}
-
-/// The events of one watcher, each with the header of its response.
-pub(super) struct KeyEvents<'a> {
-    api: &'a Api,
-    responses: Responses,
-    waiting: std::vec::IntoIter<(pb::ResponseHeader, Event)>,
-}
-
-impl KeyEvents<'_> {
-    /// The next event; `None` if the watcher missed some, which are compacted.
-    pub(super) async fn next(&mut self) -> Result<Option<(pb::ResponseHeader, Event)>, Status> {
-        loop {
-            if let Some(event) = self.waiting.next() {
-                return Ok(Some(event));
-            }
-            self.waiting = Default::default();
-            // The response ends with this block, so that it takes no space in the future.
-            let revision = {
-                let response = self
-                    .responses
-                    .next()
-                    .await
-                    .unwrap_or_else(|| Err(errors::stopped()))?;
-                let response = response.into_message();
-                if response.canceled {
-                    return match response.compact_revision {
-                        0 => Err(Status::unknown(response.cancel_reason)),
-                        _ => Ok(None),
-                    };
-                }
-                let header = response.header.unwrap_or_default();
-                let revision = response
-                    .events
-                    .first()
-                    .and_then(|event| Some(event.kv.as_ref()?.mod_revision));
-                let events: Vec<_> = response.events.into_iter().map(|event| (header, event)).collect();
-                self.waiting = events.into_iter();
-                revision
-            };
-            if let Some(revision) = revision {
-                Box::pin(self.api.handles().wait_turn(revision)).await;
-            }
-        }
-    }
-
-    /// Waits until a key is deleted, or until that may have been missed.
-    async fn deletion(&mut self) -> Result<(), Status> {
-        while let Some((_, event)) = self.next().await? {
-            if event.r#type == EventType::Delete as i32 {
-                break;
-            }
-        }
-        Ok(())
     }
 }
 

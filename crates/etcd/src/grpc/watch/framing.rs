@@ -30,7 +30,7 @@ const MAX_INLINE_EVENTS: usize = 2 << 20;
 /// each batch applied since its last turn. All streams get much the same responses.
 const CACHED_FRAMES: usize = 8;
 
-pub(super) static FORMAT: Format = Format(|event, range, out| {
+pub(crate) static FORMAT: Format = Format(|event, range, out| {
     let event = convert::event(event, true);
     let length = prost::encoding::message::encoded_len(EVENTS, &event);
     let range = range.start..range.end.min(length);
@@ -82,7 +82,7 @@ impl FrameCache {
 }
 
 /// Frames the responses of one stream.
-pub(super) struct FrameSink(pub Arc<Shared>, pub Option<&'static Format>);
+pub(super) struct FrameSink(pub Arc<Shared>, pub &'static Format);
 
 impl WatchSink for FrameSink {
     type Message = FramedResponse;
@@ -101,7 +101,7 @@ impl WatchSink for FrameSink {
     }
 
     fn format(&self) -> Option<&'static Format> {
-        self.1
+        Some(self.1)
     }
 
     /// etcd's texts.
@@ -147,9 +147,9 @@ impl FramedResponse {
     }
 
     /// The message.
+    #[cfg(test)]
     pub fn into_message(self) -> pb::WatchResponse {
         let WatchResponse { events, prev_kv, .. } = &self.response;
-        assert!(events.slice().is_none(), "the stream has no format");
         pb::WatchResponse {
             events: events
                 .iter()

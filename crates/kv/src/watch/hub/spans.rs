@@ -110,10 +110,11 @@ impl Hub {
         epoch: &Arc<Epoch>,
         outline: Option<&SharedOutline>,
     ) -> Piece {
+        let filter = &self.groups[group].filter;
         let span = Span {
             places,
-            filter: self.groups[group].filter.clone(),
-            hides_reserved: self.horizons.has_reserved_keys,
+            filter: filter.clone(),
+            hides_reserved: self.horizons.has_reserved_keys && !filter.is_reserved,
             fragment_bytes: self.options.fragment_bytes,
             epoch: epoch.clone(),
             outline: outline.cloned(),

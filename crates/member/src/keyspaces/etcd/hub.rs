@@ -79,7 +79,8 @@ pub(crate) enum HubRequest {
         claim: Claim,
         reply: oneshot::Sender<StreamId>,
     },
-    Create(StreamId, WatchRequest, WatchOwner),
+    /// Without a start revision, the watcher begins after this revision or the hub's, whichever is later.
+    Create(StreamId, WatchRequest, WatchOwner, i64),
     Cancel(StreamId, i64),
     Progress(StreamId),
     /// The stream has sent its span, or the part before this compacted revision.
@@ -282,8 +283,8 @@ impl HubTask {
                     self.close(id);
                 }
             }
-            HubRequest::Create(stream, request, owner) if self.streams.contains_key(&stream) => {
-                self.create(stream, request, owner)
+            HubRequest::Create(stream, request, owner, after) if self.streams.contains_key(&stream) => {
+                self.create(stream, request, owner, after)
             }
             HubRequest::Cancel(stream, id) if self.streams.contains_key(&stream) => {
                 self.hub.cancel(stream, id)
@@ -309,7 +310,7 @@ impl HubTask {
     }
 
     /// Creates a watcher if its owner may read the keys.
-    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner) {
+    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner, after: i64) {
         self.check_owners();
         let auth = self.auth.borrow().clone();
         let key = match request.key.is_empty() {
@@ -325,7 +326,7 @@ impl HubTask {
                 if let Some(open) = self.streams.get_mut(&stream) {
                     open.owner = owner.map(|owner| owner.user);
                 }
-                self.hub.create(stream, request);
+                self.hub.create_after(stream, request, after);
             }
             // etcd refuses such a revision first.
             Err(_) if request.start_revision < 0 => self.hub.create(stream, request),

@@ -3,16 +3,15 @@
 //! them.
 
 mod reader;
+pub(crate) mod start;
 
 use std::collections::VecDeque;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::task::{Context, Poll, ready};
-use std::time::Duration;
 
 use futures_util::Stream;
-use quorate::Reason;
 use quorate_kv::AuthError;
 use quorate_kv::watch::{Cursor, Format, MIN_WINDOW, StreamId, WatchRequest, WatchResponse};
 use quorate_marks::reached;
@@ -24,9 +23,6 @@ use crate::limits::Limits;
 use crate::records::activity::{Activity, Client};
 use crate::{Caller, Error, Etcd};
 use reader::Sender;
-
-/// The pause before a new watcher asks the leader again.
-const RETRY: Duration = Duration::from_millis(50);
 
 /// Turns the events of one stream into the messages of a protocol.
 ///
@@ -242,39 +238,20 @@ impl WatchControl {
     /// Creates a watcher. If this member knows a leader, a watcher without a start revision begins after every write that
     /// was acknowledged before the call.
     pub async fn create(&self, request: WatchRequest) {
-        if request.start_revision == 0 {
-            self.catch_up().await;
+        self.create_in_batch(request, &mut None).await;
+    }
+
+    /// Like [`create`](WatchControl::create), for requests that have all arrived before the first call. They share the
+    /// cluster's `revision`, which begins as `None`.
+    #[doc(hidden)]
+    pub async fn create_in_batch(&self, request: WatchRequest, revision: &mut Option<i64>) {
+        if request.start_revision == 0 && revision.is_none() {
+            // Boxed, because the task of an idle stream would keep the space.
+            *revision = Some(Box::pin(self.etcd.state.watch_start.revision(&self.etcd.gate)).await);
         }
-        self.create_caught_up(request).await;
-    }
-
-    /// Waits until this member has applied every acknowledged write, knows no leader, or has to end the stream.
-    #[doc(hidden)]
-    pub async fn catch_up(&self) {
-        let gate = &self.etcd.gate;
-        // Boxed, because the task of an idle stream would keep the space.
-        Box::pin(async {
-            while gate.member.leader().is_some()
-                && gate.refusal().is_none()
-                && let Ok(permit) = gate.admit_local(&self.caller).await
-            {
-                match permit.store().sync_if_led().await {
-                    Ok(false)
-                    | Err(Error::NotExecuted(Reason::Busy | Reason::LinkDown | Reason::Timeout)) => {
-                        tokio::time::sleep(RETRY).await
-                    }
-                    Ok(true) | Err(_) => return,
-                }
-            }
-        })
-        .await;
-    }
-
-    /// Like [`create`](WatchControl::create), for requests that share one [`catch_up`](WatchControl::catch_up).
-    #[doc(hidden)]
-    pub async fn create_caught_up(&self, request: WatchRequest) {
         let owner = self.etcd.gate.watch_owner(&self.caller.credentials).await;
-        self.send(HubRequest::Create(self.id, request, owner)).await;
+        self.send(HubRequest::Create(self.id, request, owner, revision.unwrap_or(0)))
+            .await;
     }
 
     /// Cancels a watcher.

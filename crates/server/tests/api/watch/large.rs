@@ -1,8 +1,12 @@
 //! Watches whose events do not fit in memory, and watchers that do not read.
 
+use http_body_util::BodyExt;
+use quorate::NodeId;
+use quorate_proto::v3electionpb::{LeaderRequest, election_client::ElectionClient};
 use quorate_proto::{etcdserverpb as pb, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
 use tokio::net::TcpStream;
+use tonic::codegen::{Service, http::Request};
 
 use super::{Watcher, on};
 use crate::memory::{NEVER, fill, metric_when, narrow, start};
@@ -96,6 +100,7 @@ async fn a_revision_larger_than_the_pool_reaches_its_watchers_after_a_compaction
                 .all(|event| event.prev_kv.as_ref().unwrap().value.len() == 200_005)
     );
 
+    metric_when(&one, EVENTS_USED, |used| used < 1 << 20).await;
     ok(one.kv().put(put("a", "later"))).await;
     ok(one.kv().compact(pb::CompactionRequest {
         physical: true,
@@ -104,7 +109,7 @@ async fn a_revision_larger_than_the_pool_reaches_its_watchers_after_a_compaction
     .await;
     ok(one.kv().put(put("b", ""))).await;
     assert_eq!(next(&mut other.responses).await.events.len(), 1);
-    metric_when(&one, EVENTS_USED, |used| used < 1 << 20).await;
+    in_time(ok(one.maintenance().defragment(pb::DefragmentRequest {}))).await;
 
     assert!(next(&mut whole.responses).await.events == events);
     let mut joined = Vec::new();
@@ -125,6 +130,7 @@ async fn a_revision_larger_than_the_pool_reaches_its_watchers_after_a_compaction
             "later"
         );
     }
+    metric_when(&one, EVENTS_USED, |used| used < 1 << 20).await;
 }
 
 #[tokio::test]
@@ -163,6 +169,21 @@ async fn watchers_that_fill_the_pool_stop_no_other() {
         )
         .await;
     }
+    // An observer decodes its events from slices, of which some have several events and others a part of one.
+    let mut election = ElectionClient::new(narrow(one.address).await);
+    let mut leaders = ok(election.observe(LeaderRequest { name: "e".into() })).await;
+    ok(one.kv().put(put("e/1", &large))).await;
+    assert!(next(&mut leaders).await.kv.unwrap().value == large);
+    let values = [1_000_000, 65_500, 20_000, 0, 130, 30_000]
+        .repeat(4)
+        .into_iter()
+        .map(|length| &large[..length]);
+    for value in values.clone() {
+        ok(one.kv().put(put("e/1", value))).await;
+    }
+    for value in values {
+        assert!(next(&mut leaders).await.kv.unwrap().value == value);
+    }
     for watcher in &mut stuck {
         receives(watcher, &large).await;
     }
@@ -190,4 +211,52 @@ async fn a_json_response_of_any_size_is_one_chunk() {
     ok(one.kv().put(put("a/leader", &"v".repeat(300_000)))).await;
     let mut leaders = Chunks::open(&one, "/v3/election/observe", r#"{"name":"YQ=="}"#).await;
     assert!(leaders.result().await.len() > 400_000);
+}
+
+#[tokio::test]
+async fn another_http_server_gets_a_line_of_up_to_256_kib_as_one_frame() {
+    let scratch = Scratch::new();
+    let members = [(NodeId(1), quorate::Member::new("one", "127.0.0.1:0"))].into();
+    let node = quorate::Config::new(NodeId(1), 1, "one", members, scratch.0.join("data"));
+    let (replica, running) = quorate_replica::Replica::start(node, Default::default())
+        .await
+        .unwrap();
+    let options = quorate_etcd::Options {
+        slow_request: NEVER,
+        extensive_metrics: false,
+    };
+    let mut gateway = quorate_etcd::Frontend::new(replica.clone(), options).gateway();
+    let mut call = async |path: &str, body: Vec<u8>| {
+        let request = Request::post(path).body(axum::body::Body::from(body)).unwrap();
+        let response = in_time(gateway.call(request)).await.unwrap();
+        assert_eq!(response.status(), 200);
+        response.into_body()
+    };
+    for n in 0..25 {
+        let _ = call(
+            "/v3/kv/put",
+            json::encode(&put(&"a".repeat(n + 1), &"v".repeat(196_000))),
+        )
+        .await;
+    }
+    let _ = call(
+        "/v3/kv/deleterange",
+        br#"{"key":"YQ==","range_end":"Yg=="}"#.into(),
+    )
+    .await;
+    let create = br#"{"create_request":{"key":"YQ==","prev_kv":true,"start_revision":1}}"#;
+    let mut lines = call("/v3/watch", create.into()).await;
+    // The put comes from memory, and the deletion from a cursor.
+    for length in [0, 261_000, 261_000] {
+        let frame = in_time(lines.frame())
+            .await
+            .unwrap()
+            .unwrap()
+            .into_data()
+            .unwrap();
+        assert!(frame.len() > length, "{}", frame.len());
+        serde_json::from_slice::<serde_json::Value>(&frame).unwrap();
+    }
+    replica.node().shutdown().await;
+    running.join().await.unwrap();
 }
