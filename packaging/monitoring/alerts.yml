@@ -168,7 +168,8 @@ groups:
 
       - alert: QuorateQuotaNearlyReached
         expr: >
-          etcd_mvcc_db_total_size_in_bytes{job=~".*quorate.*"}
+          (etcd_mvcc_db_total_size_in_bytes{job=~".*quorate.*"} - quorate_quota_exempt_bytes{job=~".*quorate.*"}
+          or etcd_mvcc_db_total_size_in_bytes{job=~".*quorate.*"})
           / (etcd_server_quota_backend_bytes{job=~".*quorate.*"} > 0) > 0.9
         for: 10m
         labels: {severity: warning}

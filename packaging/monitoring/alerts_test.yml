@@ -168,6 +168,10 @@ tests:
     input_series:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="n1"}', values: "950x30"}
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="n1"}', values: "1000x30"}
+      # Most of this store is exempt. n1 runs an earlier release, which exempts nothing.
+      - {series: 'etcd_mvcc_db_total_size_in_bytes{job="quorate", instance="n2"}', values: "1500x30"}
+      - {series: 'quorate_quota_exempt_bytes{job="quorate", instance="n2"}', values: "1400x30"}
+      - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="n2"}', values: "1000x30"}
       - {series: 'quorate_tls_expires_seconds{job="quorate", instance="n1", to="peer"}', values: "86400x30"}
     alert_rule_test:
       - alertname: QuorateQuotaNearlyReached

@@ -15,6 +15,19 @@ pub type Job = Box<dyn FnOnce() -> io::Result<()> + Send>;
 /// Hashes a view of a state, on another thread. See [`StateMachine::digest`].
 pub type Digest = Box<dyn FnOnce() -> io::Result<u64> + Send>;
 
+/// What the node must do to bound the changes that a full disk keeps in a machine's memory. Each level includes the
+/// earlier ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[doc(hidden)]
+pub enum Overflow {
+    None,
+    /// The next job must not be delayed, as when the [log is out of space](StateMachine::log_is_out_of_room).
+    Flush,
+    /// No further commands may enter the log. Those in it are applied, so that reads continue.
+    RefuseCommands,
+    StopApplying,
+}
+
 /// Entries that the log keeps although the state machine has made them durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -142,6 +155,12 @@ pub trait StateMachine: Send + 'static {
     /// prepares no new segments, so that the next job can use the free space.
     fn waits_for_room(&self) -> bool {
         false
+    }
+
+    /// The driver asks before every entry, so this must be quick.
+    #[doc(hidden)]
+    fn overflow(&self) -> Overflow {
+        Overflow::None
     }
 
     /// Tells the machine whether the log is nearly out of space. If it is, the node takes no commands until a

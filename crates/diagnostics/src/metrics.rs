@@ -156,6 +156,11 @@ async fn render_store(page: &mut MetricsText, diagnostics: &Diagnostics) {
         .map_or("+Inf".to_owned(), |quota| quota.to_string());
     let about = "The quota of the store; +Inf: none.";
     page.gauge("etcd_server_quota_backend_bytes", about, quota);
+    page.gauge(
+        "quorate_quota_exempt_bytes",
+        "Part of the store that does not count toward the quota: the deletions of the compacted revision.",
+        diagnostics.handles.cluster.quota_exempt_bytes(),
+    );
     let operations = &diagnostics.member.store_status.operations;
     operations.timings.render(page);
     let keys = diagnostics.state.key_counter.keys(diagnostics).await;

@@ -3,6 +3,7 @@
 use bytes::Bytes;
 use proptest::collection::vec;
 use proptest::prelude::*;
+use quorate_base::machine::Overflow;
 use quorate_base::{LogId, StateMachine};
 use quorate_kv::keyspace::Keyspace;
 use quorate_kv::*;
@@ -423,9 +424,80 @@ fn the_end_of_a_large_consul_session_takes_little_memory() {
             delays.into_iter().step_by(2).collect()
         ))));
     }
+    let [sampled, exact] = [&pair.small, &pair.large].map(|kv| kv.written_bytes(Keyspace::Consul));
+    assert!(sampled.abs_diff(exact) < exact / 100, "{sampled} for {exact}");
     jobs(&mut pair.small, true);
     crate::support::assert_intact(&pair.small);
     pair.compare();
+}
+
+/// Deletes groups of keys on a full disk until the store overflows. Returns their number and the memory that they take.
+fn delete_until_overflow(
+    backlog_bytes: usize,
+    flush_bytes: usize,
+    keys: usize,
+    alternates: bool,
+) -> (usize, usize) {
+    let mut pair = Pair::new(flush_bytes);
+    let tight = Options {
+        cache_bytes: 0,
+        slack_bytes: 0,
+        backlog_bytes,
+        ..options(flush_bytes)
+    };
+    pair.disk = MemDisk::default();
+    pair.small = Kv::open(pair.disk.shared(), tight).unwrap();
+    (1..=200).for_each(|id| pair.run(&Command::grant(id, 60)));
+    for n in 0..200 * keys {
+        let lease = (n / keys + 1) as i64;
+        pair.run(&Command::Put(PutRequest {
+            lease,
+            ..put(key(n), "")
+        }));
+    }
+    jobs(&mut pair.small, true);
+    pair.disk.full_after(Some(0));
+    let mut levels = vec![pair.small.overflow_level()];
+    while levels.last() != Some(&Overflow::StopApplying) {
+        let n = levels.len();
+        pair.run(&if alternates && n % 2 == 0 {
+            Command::LeaseRevoke {
+                id: n as i64,
+                expiry: None,
+            }
+        } else {
+            Command::DeleteRange(deletion(key((n - 1) * keys), key(n * keys)))
+        });
+        jobs(&mut pair.small, true);
+        levels.push(pair.small.overflow_level());
+        assert!(n < 200, "nothing bounds the deletes");
+    }
+    let result = (levels.len() - 1, pair.memory());
+    levels.dedup();
+    assert_eq!(
+        levels[..3],
+        [Overflow::None, Overflow::Flush, Overflow::RefuseCommands]
+    );
+    pair.disk.full_after(None);
+    jobs(&mut pair.small, true);
+    assert_eq!(pair.small.overflow_level(), Overflow::None);
+    pair.compare();
+    result
+}
+
+#[test]
+fn small_deletes_on_a_full_disk_are_compact_and_bounded() {
+    let (deletes, bytes) = delete_until_overflow(FLUSH_BYTES, FLUSH_BYTES, 10, false);
+    // Deleted singly, 27 groups would take as much.
+    assert!(
+        deletes > 60 && bytes < 3 * FLUSH_BYTES + 2000,
+        "{deletes} take {bytes} bytes"
+    );
+}
+
+#[test]
+fn a_store_overflows_before_it_runs_out_of_bulk_deletes() {
+    assert!(delete_until_overflow(1 << 30, 1, 2, true).0 <= 128);
 }
 
 #[test]

@@ -376,3 +376,37 @@ async fn a_panic_in_a_read_is_its_callers_alone() {
     assert_eq!(within(node.propose(add(1))).await, Ok(1));
     stop((node, running)).await;
 }
+
+#[tokio::test]
+async fn a_machine_that_overflows_gets_no_commands_until_it_has_memory() {
+    let dir = TempDir::new();
+    let (node, _running) = start(alone(dir.path()), Sum::open).await.unwrap();
+    let limit = within(node.local(|machine| machine.overflows_at.clone()))
+        .await
+        .unwrap();
+    limit.store(10, Ordering::SeqCst);
+    assert_eq!(within(node.propose(add(10))).await, Ok(10));
+    assert_eq!(node.status().space, Space::Out);
+    assert!(matches!(
+        within(node.propose(add(1))).await,
+        Err(ProposeError::NotDone(_))
+    ));
+    assert_eq!(sum(&node).await, Ok(10), "reads continue");
+
+    limit.store(100, Ordering::SeqCst);
+    until(|| node.status().space == Space::Ok).await;
+    // Both commands enter the log before the first is applied.
+    let (release, released) = std::sync::mpsc::channel();
+    let commit = node.status().commit.0 + 2;
+    let resume = async {
+        until(|| node.status().commit.0 == commit).await;
+        release.send(()).unwrap();
+        until(|| node.status().space == Space::Out).await;
+        assert_eq!(node.local(|machine| machine.sum).await, Ok(210));
+        limit.store(1000, Ordering::SeqCst);
+    };
+    let blocked = node.local(move |_| released.recv());
+    let all = async { tokio::join!(blocked, node.propose(add(200)), node.propose(add(1)), resume) };
+    assert_eq!(within(all).await.2, Ok(211));
+    within(node.shutdown()).await;
+}

@@ -176,13 +176,21 @@ impl Watches {
             self.remove(*id, changed, one_shot);
         }
         if self.recursive > 0 && lasting.intersects(Kinds::RECURSIVE) {
-            for ancestor in std::iter::successors(path::parent(changed), |child| path::parent(child)) {
-                ids.extend(self.watchers(changed.slice(..ancestor.len()), Kinds::RECURSIVE));
-            }
+            ids.extend(self.watchers_above(changed));
             ids.sort_unstable();
             ids.dedup();
         }
         ids
+    }
+
+    /// Whether a node has a watch, or an ancestor has a recursive one.
+    pub fn covers(&self, path: &Bytes) -> bool {
+        self.is_watched(path) || self.recursive > 0 && self.watchers_above(path).next().is_some()
+    }
+
+    fn watchers_above(&self, node: &Bytes) -> impl Iterator<Item = ConnectionId> {
+        std::iter::successors(path::parent(node), |child| path::parent(child))
+            .flat_map(|ancestor| self.watchers(node.slice(..ancestor.len()), Kinds::RECURSIVE))
     }
 
     fn watchers(&self, path: Bytes, kinds: Kinds) -> impl Iterator<Item = ConnectionId> {
@@ -191,5 +199,24 @@ impl Watches {
             .range((path.clone(), ConnectionId(0))..=(path, ConnectionId(u64::MAX)));
         all.filter(move |(_, set)| set.intersects(kinds))
             .map(|((_, id), _)| *id)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_is_covered_if_its_deletion_triggers_a_watch() {
+        for kinds in [Kinds::DATA, Kinds::CHILDREN, Kinds::PERSISTENT, Kinds::RECURSIVE] {
+            for watched in ["/", "/a", "/a/b", "/a/b/c", "/other"] {
+                let (mut watches, node) = (Watches::default(), Bytes::from("/a/b"));
+                watches.add(ConnectionId(1), watched.as_bytes(), kinds);
+                assert_eq!(
+                    watches.covers(&node),
+                    !watches.trigger(ChangeKind::Deleted, &node).is_empty()
+                );
+            }
+        }
     }
 }

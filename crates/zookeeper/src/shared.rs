@@ -8,6 +8,7 @@ use std::sync::{Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
 use quorate::NodeId;
 use quorate_kv::zookeeper::{ChangeKind, Effect};
 use quorate_replica::TreeObserver;
@@ -165,6 +166,10 @@ impl TreeObserver for Shared {
 
     fn has_clients(&self) -> bool {
         !self.lock().tasks.is_empty()
+    }
+
+    fn is_watched(&self, path: &Bytes) -> bool {
+        self.lock().sessions.is_watched(path)
     }
 
     fn watches(&self) -> Vec<(Option<IpAddr>, u64)> {

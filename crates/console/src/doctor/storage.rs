@@ -39,17 +39,27 @@ fn is_missing_voter(member: &Member) -> bool {
     member.contact == Contact::None && !member.learner
 }
 
+/// The size that a member compares with its quota.
+fn counted_bytes(evidence: &Evidence, member: &Member, store: &Store) -> u64 {
+    let exempt = evidence
+        .vitals
+        .get(&member.id)
+        .and_then(|it| it.quota_exempt_bytes);
+    store.size_bytes.saturating_sub(exempt.unwrap_or(0))
+}
+
 /// What ends the NOSPACE alarm. Either a store has reached its quota, or no majority is running with disk space.
 fn no_space_fix(evidence: &Evidence) -> (String, Vec<Step>) {
     let cluster = &evidence.cluster;
     // A member keeps its alarm until its store is below 98% of the quota.
-    let is_at_quota = |store: &Store| {
+    let is_at_quota = |member: &Member, store: &Store| {
         store
             .quota_bytes
-            .is_some_and(|quota| store.size_bytes >= quota / 100 * 98)
+            .is_some_and(|quota| counted_bytes(evidence, member, store) >= quota / 100 * 98)
     };
     let full = names(cluster, |it| evidence.is_disk_full(it.id));
-    let Some(full) = full.filter(|_| !reports(cluster).any(|(_, it)| is_at_quota(&it.store))) else {
+    let Some(full) = full.filter(|_| !reports(cluster).any(|(member, it)| is_at_quota(member, &it.store)))
+    else {
         let fix = format!("{FREE_SPACE} The alarm then clears by itself.");
         return (fix, Vec::new());
     };
@@ -94,7 +104,7 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
     for (member, MemberReport { store, .. }) in reports(cluster) {
         let name = &member.name;
         if let Some(quota) = store.quota_bytes {
-            let percent = store.size_bytes.saturating_mul(100) / quota.max(1);
+            let percent = counted_bytes(evidence, member, store).saturating_mul(100) / quota.max(1);
             if let Some(severity) = grade(
                 percent >= QUOTA_WARNING_PERCENT,
                 percent >= QUOTA_CRITICAL_PERCENT,

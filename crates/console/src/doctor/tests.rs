@@ -507,6 +507,15 @@ fn quota_disk_and_alarms() {
             (it.store.size_bytes, it.store.quota_bytes) = (size, Some(1000));
         },
     );
+    expect_of_scene(
+        "space",
+        &[(None, Critical), (Some(700), Warning), (Some(1400), Ok)],
+        |it, exempt| {
+            let store = &mut report(&mut it.members, 1).store;
+            (store.size_bytes, store.quota_bytes) = (1500, Some(1000));
+            it.vitals.quota_exempt_bytes = exempt;
+        },
+    );
     let free = [(1000, Ok), (999, Warning), (200, Warning), (199, Critical)];
     expect("space", &free, |it, megabytes| {
         it.store.disk_free_bytes = Some(megabytes * 1_000_000)

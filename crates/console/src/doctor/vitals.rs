@@ -37,6 +37,8 @@ pub(crate) struct Vitals {
     pub repair_needs_space: Option<bool>,
     /// Whether its disk is full, or it has not recovered from that yet.
     pub disk_full: Option<bool>,
+    /// The part of its store that does not count toward the quota.
+    pub quota_exempt_bytes: Option<u64>,
     /// The recent terms that began with an unplanned leader change.
     pub failovers: BTreeSet<u64>,
     /// The member's recent starts after a crash or a fatal error.
@@ -82,6 +84,7 @@ impl Question for VitalsQuestion {
             repairs: Some(handles.cluster.repair_report(root)),
             repair_needs_space: Some(handles.cluster.repair_needs_space(root)),
             disk_full: Some(handles.is_disk_full()),
+            quota_exempt_bytes: Some(handles.cluster.quota_exempt_bytes()),
             failovers: events.iter().filter_map(Record::failover_term).collect(),
             crashes: events.iter().filter(|it| it.is_start_after_crash()).count() as u64,
             leaderless_ms: sampled.leaderless.as_millis() as u64,

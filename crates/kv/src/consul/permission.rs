@@ -67,6 +67,16 @@ impl State<'_> {
         Ok(Some(session))
     }
 
+    /// Whether the user may renew a session whichever keys it holds.
+    #[doc(hidden)]
+    pub fn always_owns_session(&self, id: SessionId) -> Result<bool, Error> {
+        let is_user = |name: &[u8]| self.who.is_some_and(|who| who.user.as_bytes() == name);
+        Ok(self.auth.check_root(self.who).is_ok()
+            || self
+                .session_and_owner(id)?
+                .is_some_and(|(_, creator)| is_user(&creator)))
+    }
+
     fn check_session(&self, id: SessionId, creator: &[u8]) -> Result<(), Error> {
         let Some(who) = self
             .who

@@ -28,6 +28,10 @@ impl Cascade for SessionEnd {
         (self.0.lock_delay_ms() > 0).then_some(DELAY_PREFIX)
     }
 
+    fn has_similar_steps(&self) -> bool {
+        true
+    }
+
     fn steps<'a>(&'a self, before: Layers<'a>, from: &[u8]) -> Result<Boxed<'a, Step>, ReadError> {
         let bounds = (
             Bound::Included((self.lease(), row_key(KEY_PREFIX, from))),

@@ -28,11 +28,17 @@ const BATCH_SHARE: usize = 128;
 /// A read recurses through the bulk deletes of both memory tables. So once a table has this many, the last one takes
 /// further deletes of its kind. That makes reads at the revisions between them slower.
 const SEPARATE_BULK_DELETES: usize = 4;
-/// Only commands that alternate between the kinds, while no flush is possible, reach this number.
-const MAX_BULK_DELETES: usize = 128;
+/// Only commands that alternate between the kinds, while no flush is possible, approach this number. A member
+/// [stops applying](super::overflow) before it.
+pub(super) const MAX_BULK_DELETES: usize = 128;
 
 /// The memory of a change that is written singly, besides its key and value.
 const CHANGE_BYTES: usize = 400;
+
+/// Of a cascade's similar steps, one in this many is measured.
+const SAMPLE_STEPS: usize = 61;
+/// A larger value is not taken as typical of the next ones.
+const MAX_SAMPLE_BYTES: usize = 2048;
 
 /// Keys that one revision has deleted: a single one, or many from `first` to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -136,8 +142,15 @@ impl Writes<'_> {
         from: Option<&Bytes>,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), Unreadable> {
         let max_bytes = self.kv.store.options().flush_bytes / BATCH_SHARE;
+        // Small deletes of alternating kinds must leave most records to the large ones.
+        let saves_memory = self.kv.is_short_of_memory()
+            && self.kv.store.active().bulk_deletes().count() < MAX_BULK_DELETES / 8;
         // A transaction may have thousands of deletes.
-        let max_keys = if self.is_large() { 1 } else { BATCH_KEYS };
+        let max_keys = if self.is_large() || saves_memory {
+            1
+        } else {
+            BATCH_KEYS
+        };
         let (mut keys, mut bytes, mut next) = (Vec::new(), 0, None);
         scope.scan(self.kv.store.layers(), from, |key, is_deleted| {
             if !is_deleted {
@@ -166,7 +179,9 @@ impl Writes<'_> {
 
     /// Whether this command, or the commands since the last flush, have taken too much memory.
     fn needs_bulk_delete(&self) -> bool {
-        self.is_large() || self.kv.store.active().bytes() >= self.kv.store.options().backlog_bytes
+        self.is_large()
+            || self.kv.is_short_of_memory()
+            || self.kv.store.active().bytes() >= self.kv.store.options().backlog_bytes
     }
 
     /// The more the earlier indexes have taken, the smaller is that of the next run.
@@ -209,7 +224,8 @@ impl Writes<'_> {
                 if rest.as_ref().is_some_and(|rest| rest[..] <= *key) {
                     return ControlFlow::Break(());
                 }
-                if has_changed(key) {
+                // A range's run already ends at the first such key.
+                if matches!(scope, Scope::Lease(_)) && has_changed(key) {
                     rest = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
                 }
@@ -291,12 +307,19 @@ impl Writes<'_> {
     fn cascade_in_bulk(&mut self, cascade: Box<dyn Cascade>) -> Result<(), Unreadable> {
         let (layers, mut keys) = (self.kv.store.layers(), self.begin_census());
         let (mut changed, mut deleted) = (Extent::default(), Extent::default());
-        for step in cascade.steps(layers, &[])? {
+        // The sizes of the values in the last step that was measured. They only serve this member's estimates.
+        let mut sizes = Vec::new();
+        for (number, step) in cascade.steps(layers, &[])?.enumerate() {
             let (step, mut bytes) = (step?, 0);
-            for write @ (key, kind) in &step.writes {
+            sizes.resize(step.writes.len(), 0);
+            for (write @ (key, kind), size) in step.writes.iter().zip(&mut sizes) {
                 changed.add(key);
                 let value_bytes = if *kind == EventKind::Put {
-                    cascade.resolve(layers, write.clone(), self.main)?.value_bytes()
+                    if !cascade.has_similar_steps() || number % SAMPLE_STEPS == 0 || *size > MAX_SAMPLE_BYTES
+                    {
+                        *size = cascade.resolve(layers, write.clone(), self.main)?.value_bytes();
+                    }
+                    *size
                 } else {
                     deleted.add(key);
                     0

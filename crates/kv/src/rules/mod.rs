@@ -13,6 +13,7 @@ pub(crate) mod history;
 pub(crate) mod kv;
 pub(crate) mod list;
 mod output;
+mod overflow;
 mod paging;
 mod permission;
 pub(crate) mod range;

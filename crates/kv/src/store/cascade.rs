@@ -35,6 +35,11 @@ pub(crate) trait Cascade: Debug + Send + Sync {
     /// If there is one, each step puts the key that consists of this prefix and its name. Only those keys can be new.
     fn created_prefix(&self) -> Option<&'static [u8]>;
 
+    /// Whether all steps make the same kinds of changes, so that a sample gives their approximate size.
+    fn has_similar_steps(&self) -> bool {
+        false
+    }
+
     /// The steps whose names are at least `from`, in the order of their names.
     fn steps<'a>(&'a self, before: Layers<'a>, from: &[u8]) -> Result<Boxed<'a, Step>, ReadError>;
 

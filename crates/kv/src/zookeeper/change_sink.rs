@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate_base::Index;
 
 use super::session_end::SessionEnd;
-use super::{Change, ChangeKind, Effect, path};
+use super::{Acl, AclEntry, Change, ChangeKind, Effect, Id, path};
 use crate::rules::delete::DeletedKeys;
 use crate::rules::kv::Kv;
 use crate::rules::unreadable::{Unreadable, must_read};
@@ -18,12 +18,13 @@ use crate::store::bulk_delete::Extent;
 const PORTION_SHARE: usize = 16;
 
 type Take = Box<dyn Fn(&[Effect]) + Send + Sync>;
+type IsWatched = Box<dyn Fn(&Bytes) -> bool + Send + Sync>;
 
 /// See [`Kv::stream_zookeeper_changes`].
 #[derive(Default)]
 pub(crate) struct ChangeSink {
-    take: OnceLock<Take>,
-    /// The last entry that ended a session, and the paths that `take` got of it.
+    callbacks: OnceLock<(Take, IsWatched)>,
+    /// The last entry that ended a session, and the paths that were streamed of it.
     taken: (Index, Extent),
 }
 
@@ -37,12 +38,22 @@ impl Kv {
     /// From now on, `take` gets all but the last effects of a large session's end, in order and while the entry is
     /// applied. [`zookeeper_effects`](Kv::zookeeper_effects) has only the rest.
     ///
+    /// Reading the ACLs would take most of the time, and only watchers need them. So after the first portion, a
+    /// node is reported as unreadable unless `is_watched` accepts its path.
+    ///
     /// # Panics
     /// If it was called before.
     #[doc(hidden)]
-    pub fn stream_zookeeper_changes(&self, take: impl Fn(&[Effect]) + Send + Sync + 'static) {
+    pub fn stream_zookeeper_changes(
+        &self,
+        take: impl Fn(&[Effect]) + Send + Sync + 'static,
+        is_watched: impl Fn(&Bytes) -> bool + Send + Sync + 'static,
+    ) {
         assert!(
-            self.change_sink.take.set(Box::new(take)).is_ok(),
+            self.change_sink
+                .callbacks
+                .set((Box::new(take), Box::new(is_watched)))
+                .is_ok(),
             "a store has one sink"
         );
     }
@@ -71,6 +82,11 @@ impl Kv {
             self.listings.apply(&changes);
             Vec::from_iter(changes.into_iter().map(Effect::Changed))
         };
+        let callbacks = self.change_sink.callbacks.get();
+        let unreadable = Acl::new(&[AclEntry {
+            permissions: 0,
+            id: Id::anyone(),
+        }]);
         let mut end = SessionEnd::new(lease, zxid);
         let (mut changes, mut bytes, mut taken) = (Vec::<Change>::new(), 0, Extent::default());
         let mut next = end.first_parent(layers, &[])?;
@@ -80,7 +96,7 @@ impl Kv {
             bytes += of_parent.acl.size();
             for child in end.children(layers, &parent, &[])? {
                 if bytes > self.store.options().flush_bytes / PORTION_SHARE
-                    && let Some(take) = self.change_sink.take.get()
+                    && let Some((take, _)) = callbacks
                 {
                     changes
                         .iter()
@@ -89,7 +105,19 @@ impl Kv {
                     take(&into_effects(std::mem::take(&mut changes)));
                     bytes = 0;
                 }
-                let deleted = change(ChangeKind::Deleted, child?)?;
+                let (kind, path) = (ChangeKind::Deleted, child?);
+                let deleted =
+                    if taken.count > 0 && callbacks.is_some_and(|(_, is_watched)| !is_watched(&path)) {
+                        let acl = unreadable.clone();
+                        Change {
+                            zxid,
+                            kind,
+                            path,
+                            acl,
+                        }
+                    } else {
+                        change(kind, path)?
+                    };
                 bytes += 2 * size_of::<Effect>() + deleted.path.len() + deleted.acl.size();
                 changes.extend([deleted, of_parent.clone()]);
                 count += 1;

@@ -61,7 +61,10 @@ fn compare(flush_bytes: usize, nodes: &[(String, usize)]) -> usize {
         [flush_bytes, 1 << 30, 1 << 30].map(|bytes| with_nodes(bytes, nodes));
     let streamed = Arc::new(Mutex::new(Vec::new()));
     let sink = streamed.clone();
-    small.stream_zookeeper_changes(move |effects| sink.lock().unwrap().extend_from_slice(effects));
+    small.stream_zookeeper_changes(
+        move |effects| sink.lock().unwrap().extend_from_slice(effects),
+        |_| true,
+    );
     let before = memory(&small);
     for session in SESSIONS {
         let keys = large.lease_keys(lease_id(session)).unwrap();
@@ -130,6 +133,30 @@ fn the_end_of_a_large_session_takes_little_memory() {
     let nodes = Vec::from_iter((0..1200).map(|n| (path(n), n % 2)));
     let grown = compare(16 << 10, &nodes);
     assert!(grown < 20 << 10, "{grown} bytes");
+}
+
+#[test]
+fn a_large_session_reads_only_the_acls_of_watched_nodes() {
+    let mut kv = with_nodes(
+        16 << 10,
+        &Vec::from_iter((100..300).map(|n| (format!("/e/{n}"), 0))),
+    );
+    let (sink, streamed) = std::sync::mpsc::channel();
+    kv.stream_zookeeper_changes(
+        move |effects| sink.send(effects.to_vec()).unwrap(),
+        |path| path == "/e/250",
+    );
+    let rest = run(&mut kv, &Command::Close(WRITER));
+    let readable = streamed
+        .try_iter()
+        .skip(1)
+        .flatten()
+        .chain(rest)
+        .filter_map(|effect| match effect {
+            Effect::Changed(change) if change.acl.allows(permission::READ, &[]) => Some(change.path),
+            _ => None,
+        });
+    assert_eq!(Vec::from_iter(readable.filter(|path| path != "/e")), ["/e/250"]);
 }
 
 proptest! {

@@ -28,6 +28,9 @@ const LOOK_EVERY: Duration = Duration::from_secs(1);
 const MARGIN: u64 = 128 << 20;
 /// Near its quota a store gives free space back, at most once in this time.
 const SHRINK_EVERY: Duration = Duration::from_secs(60);
+/// A member may start during a recovery, or have missed one. It has this long after catching up to finish the
+/// compaction and the defragmentation, before its size raises the alarm.
+const START_GRACE: Duration = Duration::from_secs(60);
 
 /// When a store was last asked to give free space back.
 #[derive(Clone, Copy, Debug)]
@@ -64,6 +67,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut lifecycle = cluster.gate.lifecycle.clone();
     let mut enough_since = None;
     let (mut shrunk, mut exemption) = (None, Exemption::default());
+    let (mut is_starting, mut ready_at) = (true, None);
     loop {
         if status.borrow_and_update().stopping {
             return;
@@ -74,7 +78,10 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         let alarms = listed.unwrap_or_default();
         clear_alarms_of_removed(&cluster, &alarms).await;
         let is_raised = alarms.contains(&own_alarm(&cluster));
-        let room = room(&cluster, is_raised, &mut shrunk, &mut exemption).await;
+        ready_at = ready_at.or(is_ready.then(Instant::now));
+        is_starting &= ready_at.is_none_or(|at| at.elapsed() < START_GRACE);
+        let (room, is_shrinking) = room(&cluster, is_raised, is_starting, &mut shrunk, &mut exemption).await;
+        is_starting &= ready_at.is_none() || is_shrinking && matches!(room, Room::Little | Room::None);
         let is_full = cluster.member.disk_full();
         let at_quota = matches!(room, Room::Little | Room::None);
         cluster.gate.disks.store_checked(is_full, at_quota);
@@ -87,7 +94,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         }
         let mut pause = cluster.options.quota.map(|_| LOOK_EVERY);
         match room {
-            Room::None if !is_raised => {
+            Room::None if !is_raised && !is_starting => {
                 tracing::error!(
                     "the store has reached --quota-backend-bytes: raising the NOSPACE alarm; writes are refused \
                      until space is freed"
@@ -141,7 +148,7 @@ async fn propose(cluster: &Cluster, action: AlarmAction, alarm: Alarm) -> Option
     Some(RETRY)
 }
 
-/// Clears the alarms of removed members, if this one leads. They would refuse writes for good.
+/// Clears the alarms of removed members, if this one leads. They would refuse writes permanently.
 async fn clear_alarms_of_removed(cluster: &Cluster, alarms: &[Alarm]) {
     if cluster.leader() != Some(cluster.member.config.id) {
         return;
@@ -156,22 +163,23 @@ async fn clear_alarms_of_removed(cluster: &Cluster, alarms: &[Alarm]) {
 }
 
 /// Checks how much room the quota leaves. If free space in the store's file takes up the quota, the store is told to
-/// give it back to the disk.
+/// give it back to the disk. Also returns whether a compaction, or a defragmentation that it awaits, is under way.
 async fn room(
     cluster: &Cluster,
     is_raised: bool,
+    is_starting: bool,
     shrunk: &mut Option<Shrunk>,
     exemption: &mut Exemption,
-) -> Room {
+) -> (Room, bool) {
     let Some(quota) = cluster.options.quota else {
-        return Room::Plenty;
+        return (Room::Plenty, false);
     };
     let Some((Size { total, in_use }, is_compacted)) = exemption.counted_size(cluster, quota).await else {
-        return Room::Little;
+        return (Room::Little, true);
     };
     // The store's file keeps free space for later writes. This close to the quota, that space costs the
     // cluster its writes, or soon will.
-    let would_help = if is_raised {
+    let would_help = if is_raised || is_starting {
         // Before the compaction has ended, a part of what it frees would stay.
         is_compacted
             && total >= percent(quota, 98)
@@ -180,17 +188,15 @@ async fn room(
     } else {
         total >= percent(quota, 90) && in_use < total / 2
     };
-    if would_help
+    let room = if would_help
         && !cluster.member.disk_full()
         && shrunk.is_none_or(|last| last.at.elapsed() >= SHRINK_EVERY)
     {
         tracing::info!("the store is near --quota-backend-bytes and has much unused space: defragmenting");
-        if cluster
-            .node()
-            .local(|machine| machine.kv().defragment())
-            .await
-            .is_ok()
-        {
+        if let Ok(shrinking) = cluster.node().local(|machine| machine.kv().defragment()).await {
+            if is_starting {
+                exemption.shrinking = Some(shrinking);
+            }
             let at = Instant::now();
             *shrunk = Some(Shrunk { at, in_use });
         }
@@ -203,7 +209,8 @@ async fn room(
         Room::Enough
     } else {
         Room::Little
-    }
+    };
+    (room, !is_compacted || exemption.shrinking.is_some())
 }
 
 fn percent(of: u64, percent: u64) -> u64 {
@@ -211,6 +218,12 @@ fn percent(of: u64, percent: u64) -> u64 {
 }
 
 impl Cluster {
+    /// The part of the store's size that does not count toward the quota. It is measured only near the quota.
+    #[doc(hidden)]
+    pub fn quota_exempt_bytes(&self) -> u64 {
+        self.gate.disks.quota_exempt_bytes.load(Relaxed)
+    }
+
     /// The size up to which a store of this size may grow: its quota, or all that its disk has room for.
     pub fn largest_size(&self, size: u64) -> Option<u64> {
         self.options.quota.or_else(|| {

@@ -1,7 +1,7 @@
 //! Which members' disks are full, and which requests this member refuses because of that.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
@@ -23,6 +23,8 @@ pub(crate) struct Disks {
     pub is_stalled: AtomicBool,
     /// Whether this process has ever reported a full disk, for which the leader may have raised its alarm.
     pub has_been_full: AtomicBool,
+    /// The part of this member's store that does not count toward the quota.
+    pub quota_exempt_bytes: AtomicU64,
     pub known: Mutex<Known>,
     pub changed: Notify,
 }

@@ -4,6 +4,7 @@
 //! | --- | --- |
 //! | `activity` | Records requests for `quorate top` |
 //! | `reads` | Identifies the user, and reads within the memory budget |
+//! | `renewable` | Remembers sessions, so that their renewals need not read the store |
 //! | `results` | Reserves memory for the results of a write |
 //! | `waiters` | Wakes the blocked queries of a member that is cut off |
 //! | `catalog` | The requests for service discovery |
@@ -17,6 +18,7 @@ pub(crate) mod checks;
 pub(crate) mod delays;
 pub(crate) mod node_checks;
 pub(crate) mod reads;
+mod renewable;
 mod results;
 pub(crate) mod waiters;
 
@@ -73,6 +75,7 @@ impl Deref for Consul {
 pub(crate) struct Shared {
     /// Notified when a lock-delay may have begun.
     pub new_delays: tokio::sync::Notify,
+    renewable: renewable::Renewable,
     pub monitor: checks::Monitor,
     /// Since when this member has known no leader.
     pub leader_lost: tokio::sync::watch::Sender<Option<Instant>>,
@@ -265,14 +268,12 @@ impl Consul {
         let gate = self.gate.ignoring_disputes();
         let permit = gate.admit(caller).await?;
         self.adopt_session_rules().await?;
-        let read = move |state: State<'_>, _: &mut Limit| Ok(state.own_session(id)?);
-        let (
-            Charged {
-                value: Some(session), ..
-            },
-            who,
-        ) = read_consul(permit, false, RESPONSE_COPIES, read).await?
-        else {
+        let find = |who| {
+            self.state
+                .renewable
+                .find(permit, self.gate.auth.is_enabled(), who, id)
+        };
+        let (Some(session), who) = as_user(permit, find).await? else {
             return Ok(None);
         };
         self.record_session_owner(caller, who, id);

@@ -28,6 +28,11 @@ pub trait TreeObserver: Send + Sync {
     fn store_replaced(&self);
     /// Whether clients are connected. Their reads are local, so this member should not lag then.
     fn has_clients(&self) -> bool;
+    /// Whether the deletion of this node may notify a client. If not, its effect may have an ACL that allows nothing.
+    #[doc(hidden)]
+    fn is_watched(&self, _path: &Bytes) -> bool {
+        true
+    }
     /// The address of each connection that has watches, with their number.
     fn watches(&self) -> Vec<(Option<IpAddr>, u64)> {
         Vec::new()
@@ -59,11 +64,14 @@ pub(crate) struct Shared {
 impl Shared {
     /// Passes on the effects that are too many to wait for the end of their entry.
     pub fn follow_large_changes(self: Arc<Self>, kv: &Kv) {
-        kv.stream_zookeeper_changes(move |effects| {
-            if let Some(tree) = self.observer.get() {
+        let shared = self.clone();
+        let take = move |effects: &[Effect]| {
+            if let Some(tree) = shared.observer.get() {
                 tree.applied(effects);
             }
-        });
+        };
+        let is_watched = move |path: &Bytes| self.observer.get().is_some_and(|tree| tree.is_watched(path));
+        kv.stream_zookeeper_changes(take, is_watched);
     }
 }
 

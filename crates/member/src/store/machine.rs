@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
+use quorate_base::machine::Overflow;
 use quorate_base::{
     Damage, DamageKind, Digest, Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine,
 };
@@ -239,6 +240,14 @@ impl StateMachine for KvMachine {
 
     fn waits_for_room(&self) -> bool {
         self.kv.read().waits_for_room()
+    }
+
+    fn overflow(&self) -> Overflow {
+        if self.status.disk_full() {
+            self.kv.read().overflow_level()
+        } else {
+            Overflow::None
+        }
     }
 
     fn backlog(&self) -> bool {

@@ -25,6 +25,7 @@ use quorate::{
     Config, Disk, Fatal, Handle, Index, Job, LogId, NodeId, ReadError, Resources, Running, SnapshotReader,
     StartError, StateMachine, Status, start_with,
 };
+use quorate_base::machine::Overflow;
 pub use quorate_testkit::TempDir;
 use tokio::runtime::{Builder, Runtime};
 
@@ -52,6 +53,8 @@ pub struct Sum {
     pub hold: Option<mpsc::Receiver<()>>,
     /// Whether the running job has written enough, so that more can be applied.
     pub has_room: Arc<AtomicBool>,
+    /// From this sum on it refuses commands, and from twice as much it applies none.
+    pub overflows_at: Arc<AtomicU64>,
     pub views: Views,
     pub needs_polling: bool,
     /// How often it was asked for a job without a new entry.
@@ -133,6 +136,7 @@ impl Sum {
             reluctance: 0,
             hold: None,
             has_room: Arc::default(),
+            overflows_at: Arc::new(u64::MAX.into()),
             views: Views::default(),
             needs_polling: true,
             idle_polls: 0,
@@ -216,6 +220,14 @@ impl StateMachine for Sum {
             durable.store(at.index.0, Ordering::SeqCst);
             Ok(())
         }))
+    }
+
+    fn overflow(&self) -> Overflow {
+        match self.sum / self.overflows_at.load(Ordering::SeqCst) {
+            0 => Overflow::None,
+            1 => Overflow::RefuseCommands,
+            _ => Overflow::StopApplying,
+        }
     }
 
     fn backlog(&self) -> bool {

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
 
-use crate::support::{One, in_time, ok, put};
+use crate::gateway::metric;
+use crate::support::{One, Scratch, compact_to, in_time, ok, put};
+use crate::zookeeper::eventually;
 
 #[tokio::test]
 async fn a_store_over_its_quota_refuses_writes_until_it_is_smaller() {
@@ -96,4 +98,47 @@ async fn the_tombstones_of_the_compacted_revision_do_not_count() {
         ok(kv.put(put("k", ""))).await;
     })
     .await;
+}
+
+#[tokio::test]
+async fn a_restart_during_the_recovery_raises_no_alarm() {
+    const QUOTA: u64 = 2 << 20;
+    let scratch = Scratch::new();
+    let start = async |quota| {
+        One::start_with(|config| (config.data_dir, config.quota) = (scratch.0.join("data"), quota)).await
+    };
+    let one = start(None).await;
+    for n in 0..400 {
+        ok(one.kv().put(put(&format!("k{n:030000}"), ""))).await;
+    }
+    let all = pb::DeleteRangeRequest {
+        key: "k".into(),
+        range_end: "l".into(),
+        ..Default::default()
+    };
+    let deleted = ok(one.kv().delete_range(all)).await;
+    ok(one
+        .kv()
+        .compact(compact_to(deleted.header.expect("a header").revision)))
+    .await;
+    ok(one.maintenance().defragment(pb::DefragmentRequest {})).await;
+    one.server.shutdown().await.expect("a clean shutdown");
+
+    let one = start(Some(QUOTA)).await;
+    eventually(async || metric(one.address, "quorate_quota_exempt_bytes").await != "0").await;
+    let last = ok(one.kv().put(put("k", ""))).await;
+    one.server.shutdown().await.expect("a clean shutdown");
+
+    // Without a quota, the member does not return the space that the next compaction frees.
+    let one = start(None).await;
+    ok(one
+        .kv()
+        .compact(compact_to(last.header.expect("a header").revision)))
+    .await;
+    one.server.shutdown().await.expect("a clean shutdown");
+
+    let one = start(Some(QUOTA)).await;
+    eventually(async || ok(one.maintenance().status(pb::StatusRequest {})).await.db_size < QUOTA as i64)
+        .await;
+    ok(one.kv().put(put("k", ""))).await;
 }

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use bytes::Bytes;
 use quorate_kv::zookeeper::Change;
 use quorate_kv::zookeeper::permission::READ;
 
@@ -47,6 +48,12 @@ impl Selection {
 }
 
 impl Sessions {
+    /// Whether the deletion of this node would trigger a watch.
+    #[doc(hidden)]
+    pub fn is_watched(&self, path: &Bytes) -> bool {
+        self.watches.covers(path)
+    }
+
     /// Adds the notification of a change to the batch, for each watcher that may read the node.
     pub(super) fn notify(&mut self, batch: &mut Batch, change: &Change) {
         let watchers = self.watches.trigger(change.kind, &change.path);

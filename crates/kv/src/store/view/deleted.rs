@@ -50,6 +50,28 @@ impl<'a> Layers<'a> {
         self
     }
 
+    /// Layers with the same rows of `keys` within the bounds, but without the newest deletes of other ranges.
+    pub(super) fn for_keys(mut self, (start, end): &Bounds<Bytes>) -> Layers<'a> {
+        let has_keys = |table: &Table| {
+            table
+                .keys
+                .range::<Bytes, _>((start.as_ref(), end.as_ref()))
+                .next()
+                .is_some()
+        };
+        let overlaps = |run: &Run| (Bound::Unbounded, end.clone()).contains(run.keys.first_key());
+        while let Some((Deleted { bulk, below, .. }, frozen)) = self.after_bulk_delete()
+            && let Bound::Included(first) | Bound::Excluded(first) = start
+            && matches!(bulk.first_run().kind, RunKind::Range)
+            && !bulk.next_run(0, first).is_some_and(overlaps)
+            && !has_keys(self.active)
+            && !frozen.is_some_and(has_keys)
+        {
+            self = below;
+        }
+        self
+    }
+
     /// The place of a key's latest change. For a key that a bulk delete has removed by `revision`, it may be another
     /// place of that delete, which is much quicker to find.
     pub(crate) fn approximate_place(self, key: &Bytes, revision: i64) -> Result<Option<Place>, ReadError> {

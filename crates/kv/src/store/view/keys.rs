@@ -55,10 +55,11 @@ pub(super) fn decode(row: &[u8], view: &View) -> Result<Summary, ReadError> {
 impl<'a> Layers<'a> {
     /// Visits the rows within the bounds in key order, tombstones included. The bounds must not be reversed.
     pub(crate) fn scan_keys<E: From<ReadError>>(
-        self,
+        mut self,
         bounds: &Bounds<Bytes>,
         mut visit: impl FnMut(&[u8], Summary) -> Result<ControlFlow<()>, E>,
     ) -> Result<(), E> {
+        self = self.for_keys(bounds);
         if self.has_bulk_delete() {
             for row in self.range::<Keys>(bounds)? {
                 let row = row?;

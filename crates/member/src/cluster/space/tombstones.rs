@@ -1,7 +1,9 @@
 //! Exempts the deletions of the compacted revision from the quota.
 //!
 //! Only a compaction at a later revision removes them, and the NOSPACE alarm refuses the put that would make one. If
-//! they counted, a store whose keys are all deleted could stay full for good.
+//! they counted, a store whose keys are all deleted could stay full permanently.
+
+use std::sync::atomic::Ordering::Relaxed;
 
 use quorate_kv::{Defragmentation, Size};
 
@@ -11,6 +13,8 @@ use crate::store::blocking_read;
 
 /// Pages take at most this many times the size of their rows. The rest of a file is free space, which counts.
 const MAX_PAGE_RATIO: u64 = 4;
+/// `doctor` warns from this share of the quota. Below it, nothing depends on the exemption.
+const MEASURE_FROM_PERCENT: u64 = 80;
 
 /// What does not count toward the quota.
 #[derive(Default)]
@@ -21,7 +25,7 @@ pub(super) struct Exemption {
     /// The exempt part of the file.
     file_bytes: u64,
     /// Returns the space of earlier deletions to the disk. That stays exempt meanwhile.
-    shrinking: Option<Defragmentation>,
+    pub shrinking: Option<Defragmentation>,
 }
 
 impl Exemption {
@@ -35,11 +39,11 @@ impl Exemption {
             let (size, revision) = (kv.size(), kv.compacted_revision());
             let is_compacted = kv.physically_compacted(revision);
             let is_new = is_compacted && revision != measured;
-            let view = (is_new && size.total >= percent(quota, 90)).then(|| kv.read_view());
+            let view = (is_new && size.total >= percent(quota, MEASURE_FROM_PERCENT)).then(|| kv.read_view());
             (size, revision, is_compacted, view)
         });
         let (size, revision, is_compacted, view) = state.await.ok()?;
-        if size.total < percent(quota, 90) {
+        if size.total < percent(quota, MEASURE_FROM_PERCENT) {
             *self = Exemption::default();
         } else if let Some(view) = view {
             let bytes = blocking_read(move || view.retained_tombstone_bytes())
@@ -59,6 +63,11 @@ impl Exemption {
         if self.revision == revision && self.shrinking.is_none() {
             self.file_bytes = self.share_of(size);
         }
+        cluster
+            .gate
+            .disks
+            .quota_exempt_bytes
+            .store(self.file_bytes, Relaxed);
         let total = size.total.saturating_sub(self.file_bytes);
         let in_use = size.in_use.saturating_sub(self.row_bytes);
         Some((Size { total, in_use }, is_compacted))

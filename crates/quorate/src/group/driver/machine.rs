@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::machine::Overflow;
 use quorate_base::{Index, LogId, LogRetention, StateMachine};
 use quorate_node::displaced::Disposal;
 use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, Token};
@@ -194,6 +195,12 @@ impl<S: StateMachine> MachineHost<S> {
     /// Whether a job of the machine waits for disk space.
     pub(crate) fn waits_for_room(&self) -> bool {
         self.state.waits_for_room
+    }
+
+    /// Whether the machine has no memory for further commands. One that is being replaced does not apply them.
+    pub(crate) fn refuses_commands(&self) -> bool {
+        self.state.overflow >= Overflow::RefuseCommands
+            && matches!(self.place, Place::Here(_) | Place::Working { .. })
     }
 
     /// Whether reads wait for the machine.
@@ -459,7 +466,8 @@ impl<S: StateMachine> MachineHost<S> {
             return;
         };
         slice.input.ops.append(&mut self.ops);
-        let applies = slice.input.has_ops();
+        // Only a job ends an overflow, and polling would repeat that job on the full disk without a pause.
+        let applies = slice.input.has_ops() && self.state.overflow != Overflow::StopApplying;
         if applies {
             let delay = if self.state.backlog { BACKLOG_POLL } else { 0 };
             self.poll_at = self.poll_at.min(now + delay);

@@ -277,6 +277,7 @@ impl<S: StateMachine> Driver<S> {
         for done in done {
             self.take_done(now, done)?;
         }
+        self.observe_overflow(now);
         let local = self.take_requests(now, requests);
         if let Some(deadline) = self.node.next_deadline().filter(|deadline| *deadline <= now) {
             let raft = self.node.raft();
@@ -387,7 +388,7 @@ impl<S: StateMachine> Driver<S> {
             Done::Permit(stream, permit) => self.machine.permitted(stream, permit),
             Done::Report(Report::Space(space)) => {
                 self.local.set_space(space);
-                events.push(Event::Space(space));
+                events.push(Event::Space(self.local.usable_space()));
                 self.machine.set_log_space(space);
             }
             Done::Slice(mut slice) => {

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use quorate_base::machine::Overflow;
 use quorate_base::{Digest, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
 use quorate_node::event::{MachineOp, StreamId, ToApply, Token};
 use tokio::time::Instant;
@@ -73,6 +74,7 @@ pub(crate) struct MachineState {
     pub durable: Index,
     pub retention: Option<LogRetention>,
     pub waits_for_room: bool,
+    pub overflow: Overflow,
     /// The machine takes no entries until its job has made progress.
     pub backlog: bool,
     pub needs_polling: bool,
@@ -97,6 +99,7 @@ impl MachineState {
             durable: machine.durable(),
             retention: machine.log_retention(),
             waits_for_room: machine.waits_for_room(),
+            overflow: machine.overflow(),
             backlog: job_runs && machine.backlog(),
             needs_polling: machine.needs_polling(),
         }
@@ -174,7 +177,7 @@ impl<S: StateMachine> Slice<S> {
     /// The next entry, unless a restore comes first or the machine holds too much in memory.
     fn next_entry(&mut self, is_first: bool) -> Option<ToApply> {
         let has_backlog = |slice: &Self| slice.input.job_runs && slice.machine.backlog();
-        if is_first && has_backlog(self) {
+        if is_first && has_backlog(self) || self.machine.overflow() == Overflow::StopApplying {
             return None;
         }
         while self.input.entries.is_empty() {
@@ -279,7 +282,8 @@ impl<S: StateMachine> Slice<S> {
             is_urgent, log_space, ..
         } = self.input;
         let urgent = is_urgent || log_space != Space::Ok || unflushed > self.machine.hurry_after();
-        self.machine.log_is_out_of_room(log_space == Space::Out);
+        let must_flush = log_space == Space::Out || self.machine.overflow() >= Overflow::Flush;
+        self.machine.log_is_out_of_room(must_flush);
         if !self.input.job_runs {
             self.output.job = self.machine.job(urgent);
         }

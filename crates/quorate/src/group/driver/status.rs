@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 
 use quorate_base::{NodeId, StateMachine, Term};
-use quorate_node::event::Event;
+use quorate_node::event::{Event, Nanos};
 use quorate_raft::RoleKind;
 
 use super::Driver;
@@ -18,6 +18,8 @@ pub(crate) struct LocalState {
     /// Whether each peer that was ever connected is connected now.
     connected: BTreeMap<NodeId, bool>,
     pub(crate) space: Space,
+    /// Whether the state machine has no memory for further commands until the disk has space.
+    overflows: bool,
     pub(crate) stopping: bool,
 }
 
@@ -28,6 +30,7 @@ impl LocalState {
             cluster: config.cluster,
             connected: BTreeMap::new(),
             space: Space::Ok,
+            overflows: false,
             stopping: false,
         }
     }
@@ -41,6 +44,11 @@ impl LocalState {
                 _ => {}
             }
         }
+    }
+
+    /// The space for commands, which need both the log and the state machine.
+    pub(crate) fn usable_space(&self) -> Space {
+        if self.overflows { Space::Out } else { self.space }
     }
 
     pub(crate) fn set_space(&mut self, space: Space) {
@@ -119,12 +127,25 @@ impl<S: StateMachine> Driver<S> {
         status
     }
 
+    /// Tells the node when the state machine begins or ceases to refuse commands.
+    pub(super) fn observe_overflow(&mut self, now: Nanos) {
+        let overflows = self.machine.refuses_commands();
+        if std::mem::replace(&mut self.local.overflows, overflows) != overflows {
+            if overflows {
+                tracing::error!(
+                    "the disk is full and no more unwritten changes fit in memory: proposals are rejected"
+                );
+            }
+            self.node.step(now, Event::Space(self.local.usable_space()));
+        }
+    }
+
     /// A node that waits for a snapshot without room for it stores no commands either.
     fn space(&self) -> Space {
         if self.node.lacks_room_for_snapshot() {
             Space::Out
         } else {
-            self.local.space
+            self.local.usable_space()
         }
     }
 

@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use super::client::{Client, base64, op, set};
 use super::{options, start_with, until_blocked};
 use crate::auth::{revoke, set_up, token, with};
-use crate::support::{One, http_with, ok};
+use crate::support::{One, http_with, in_time, ok};
 use crate::zookeeper::eventually;
 
 /// A server with the keys `a/1`, `a/2` and `b/1`, and a client without a token.
@@ -237,4 +237,31 @@ async fn the_history_names_the_client_or_the_session_that_deleted_a_key() {
             json!(["request", "127.0.0.1"])
         ]
     );
+}
+
+#[tokio::test]
+async fn a_repeated_renewal_does_not_wait_for_the_store_and_is_still_authorized() {
+    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let renew =
+        async |client: &Client, id: &str| client.call("PUT", &format!("session/renew/{id}"), "").await;
+    let renew_twice = async |client: &Client, id: &str| {
+        let first = renew(client, id).await.json();
+        let (_release, released) = std::sync::mpsc::channel::<()>();
+        let (node, (begin, begun)) = (one.server.node().clone(), tokio::sync::oneshot::channel());
+        tokio::spawn(async move { node.local(move |_| (begin.send(()), released.recv())).await });
+        in_time(begun).await.expect("the store is blocked");
+        assert_eq!(renew(client, id).await.json(), first);
+    };
+    let anonymous = consul.session(json!({"TTL": "1h"})).await;
+    renew_twice(&consul, &anonymous).await;
+    set_up(&one.channel).await;
+    assert_eq!(renew(&consul, &anonymous).await.status, 403);
+
+    let (ann, root) = (user(&consul, "ann"), user(&consul, "root"));
+    let (own, others) = (ann.session(json!({})).await, root.session(json!({})).await);
+    renew_twice(&ann, &own).await;
+    renew_twice(&root, &others).await;
+    assert_eq!(renew(&ann, &others).await.status, 403);
+    root.destroy(&own).await;
+    assert_eq!(renew(&ann, &own).await.status, 404);
 }
