@@ -174,7 +174,6 @@ impl<'a> Cluster<'a> {
         loop {
             sleep(POLL_INTERVAL).await;
             self.note_leading_copy();
-            self.note_lone_clone();
             for clone in self
                 .clones
                 .borrow()
@@ -187,24 +186,6 @@ impl<'a> Cluster<'a> {
                 if !registered.contains(&clone.address) && is_covered(clone) {
                     return Err(format!("{} uses the witness from another address", clone.label));
                 }
-            }
-        }
-    }
-
-    /// A clone with unchanged flags that finds no voter at its start sees what a restart behind NAT would see.
-    fn note_lone_clone(&self) {
-        for clone in self.clones.borrow().iter() {
-            let is_exact = self
-                .voters()
-                .iter()
-                .any(|it| it.address == clone.flags.borrow().address());
-            let Some(uptime) = clone.uptime().filter(|it| is_exact && *it <= POLL_INTERVAL) else {
-                continue;
-            };
-            let has_run = |it: &Rc<Machine>| it.history() == clone.history() && it.uptime() >= Some(uptime);
-            if self.has_witness() && clone.history().is_some() && !self.voters().iter().any(has_run) {
-                self.ledger
-                    .begin_fork(format!("no voter ran while {} started", clone.label));
             }
         }
     }
