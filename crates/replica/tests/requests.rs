@@ -307,3 +307,35 @@ async fn a_delete_whose_rows_exceed_the_memory_limit_is_served() {
     assert_eq!((response.deleted, response.revision), (65_000, 522));
     one.stop().await;
 }
+
+#[tokio::test]
+async fn a_finished_download_is_accounted_until_its_chunks_are_dropped() {
+    struct Values;
+    impl quorate_replica::Encoder for Values {
+        const MEASURES: bool = false;
+        fn measure(&mut self, _: &quorate_kv::Part) {}
+        fn length(&self) -> Option<usize> {
+            None
+        }
+        fn begin(&mut self, _: quorate_kv::Operation, _: i64, _: &mut Vec<u8>) {}
+        fn key(&mut self, kv: quorate_kv::KeyValue, out: &mut Vec<u8>) {
+            out.extend(kv.value);
+        }
+        fn end(&mut self, _: bool, _: i64, _: &mut Vec<u8>) {}
+    }
+    let (one, caller) = (One::start("last-chunk").await, Caller::default());
+    let (etcd, budget) = (one.replica.etcd(), one.replica.common().budget());
+    let value = vec![0; 300_000].into();
+    etcd.put(&caller, PutRequest { value, ..put("a") }).await.unwrap();
+    let full = budget.charge_response(1 << 30);
+    let Ok(quorate_replica::Answer::Large(download)) = etcd.start_range(&caller, get("a"), true).await else {
+        panic!("a full pool admitted a quick read");
+    };
+    drop(full);
+    let chunks = download.encode(Values).await.unwrap();
+    let held = || budget.clients().iter().map(|client| client.data).sum::<usize>();
+    assert_eq!((chunks.length(), held()), (Some(300_000), 300_000));
+    drop(chunks);
+    assert_eq!(held(), 0);
+    one.stop().await;
+}

@@ -117,6 +117,19 @@ impl Stream for Chunks {
     }
 }
 
+/// The queued chunks outlive their download, and each keeps the whole buffer of a large value alive. So the last one
+/// takes over the reservation.
+struct LastChunk {
+    bytes: Bytes,
+    _memory: Reservation,
+}
+
+impl AsRef<[u8]> for LastChunk {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
 #[derive(Debug, Default)]
 struct CancelOnDrop(Arc<AtomicBool>);
 
@@ -417,6 +430,10 @@ impl Reading {
         self.buffered + self.response.as_ref().map_or(0, StreamedResponse::memory)
     }
 
+    fn take_reservation(&mut self) -> Reservation {
+        std::mem::replace(&mut self.reservation, self.budget.charge_response(0))
+    }
+
     /// Returns the memory that is not in use.
     fn settle(&mut self) {
         self.reservation
@@ -516,8 +533,7 @@ impl Drop for Reading {
         if (rest.0.is_some() || rest.1.is_some() || !rest.2.is_empty())
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
-            let empty = self.budget.charge_response(0);
-            let reservation = std::mem::replace(&mut self.reservation, empty);
+            let reservation = self.take_reservation();
             let pins = std::mem::take(&mut self.pins);
             quorate_env::spawn_blocking_on(move || drop((pins, rest, reservation)), &runtime);
         }
@@ -676,10 +692,18 @@ impl<E: Encoder> Job<E> {
                 limits.chunk_bytes
             };
             self.sent += length;
-            slot.send(Ok(self.unsent.split_to(length)));
+            let mut bytes = self.unsent.split_to(length);
+            if self.is_done() {
+                self.reading.reservation.shrink_to(self.sent);
+                let _memory = self.reading.take_reservation();
+                bytes = Bytes::from_owner(LastChunk { bytes, _memory });
+            }
+            slot.send(Ok(bytes));
         }
         self.meter.add_bytes(std::mem::take(&mut self.unmetered));
-        self.reading.settle();
+        if !self.is_done() {
+            self.reading.settle();
+        }
         Ok(())
     }
 
