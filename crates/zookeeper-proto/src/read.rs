@@ -127,6 +127,35 @@ impl Reads {
         self.long.is_some()
     }
 
+    /// The number of paths in requests whose work no limit bounds.
+    #[doc(hidden)]
+    pub fn unlimited_paths(&self) -> usize {
+        let paths = self.requests.iter().map(|(_, read)| match read {
+            Read::Multi(reads) => reads.len(),
+            Read::SetWatches(set) => {
+                let lists = [
+                    &set.data,
+                    &set.exists,
+                    &set.children,
+                    &set.persistent,
+                    &set.recursive,
+                ];
+                lists.into_iter().map(Vec::len).sum()
+            }
+            _ => 0,
+        });
+        paths.sum()
+    }
+
+    /// Undoes an execution that [is long](Reads::is_long), so that it can be repeated later with a higher limit.
+    #[doc(hidden)]
+    pub fn rewind(&mut self) {
+        let long = self.long.take().expect("the first read has exceeded the limit");
+        assert!(self.output.is_empty(), "a long read is the first of its job");
+        self.requests.push_front((long.xid, long.read));
+        (self.watches, self.output) = Default::default();
+    }
+
     /// The memory of the replies.
     pub fn output_bytes(&self) -> usize {
         self.output.capacity()

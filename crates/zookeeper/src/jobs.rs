@@ -5,10 +5,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate::Reason;
-use quorate_kv::zookeeper::ErrorCode;
+use quorate_kv::zookeeper::{ErrorCode, Limit};
 use quorate_replica::activity::TreeClient;
 use quorate_replica::budget::{MemoryError, Reservation};
-use quorate_replica::{Error, PinnedView, ZooKeeper};
+use quorate_replica::{Error, Latest, PinnedView, ZooKeeper};
 use quorate_zookeeper_proto::{ConnectionId, Job, LongRead, Outcome, ReadSummary, Reads, TICK_MS};
 use tokio::task::JoinSet;
 use tokio::time::MissedTickBehavior;
@@ -18,12 +18,20 @@ use crate::Frontend;
 /// The pause before a job that was not executed is repeated.
 const RETRY: Duration = Duration::from_millis(20);
 
+/// The work of reads that do not wait for a turn.
+const SMALL: Limit = Limit {
+    rows: 256,
+    bytes: 16 << 10,
+};
+
 /// The result of a job: the memory of its output, or why the connection must be closed.
 pub(crate) type Done = Result<Option<Reservation>, Error>;
 
 /// What is left to do after the reads between two entries.
 enum Rest {
     Nothing(Option<Reservation>),
+    /// The first read is not small.
+    NeedsTurn(Box<Reads>),
     Long(Box<(LongRead, PinnedView)>),
     /// A long read is needed, and there is no memory for its view.
     Postponed,
@@ -108,15 +116,29 @@ fn record_read(handle: &ZooKeeper, client: TreeClient, read: ReadSummary<'_>) {
     }
 }
 
-async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
-    let (shared, handle, client) = (
-        frontend.shared.clone(),
-        frontend.handle.clone(),
-        client(frontend, id),
-    );
-    let quick = frontend.handle.read_tree(move |latest| {
+/// The part of a job that runs between two entries.
+fn quick_reads(
+    frontend: &Frontend,
+    id: ConnectionId,
+    client: TreeClient,
+    mut reads: Reads,
+    has_turn: bool,
+) -> impl FnOnce(Latest<'_>) -> Result<Rest, Error> + use<> {
+    let (shared, handle) = (frontend.shared.clone(), frontend.handle.clone());
+    move |latest| {
+        let mut limit = latest.limit();
+        if !has_turn {
+            if reads.unlimited_paths() > SMALL.rows {
+                return Ok(Rest::NeedsTurn(Box::new(reads)));
+            }
+            (limit.rows, limit.bytes) = (SMALL.rows, limit.bytes.min(SMALL.bytes));
+        }
         let mut record = |read: ReadSummary<'_>| record_read(&handle, client, read);
-        reads.execute_observed(latest.tree(), latest.limit(), &mut record)?;
+        reads.execute_observed(latest.tree(), limit, &mut record)?;
+        if reads.is_long() && !has_turn {
+            reads.rewind();
+            return Ok(Rest::NeedsTurn(Box::new(reads)));
+        }
         let view = match reads.is_long().then(|| latest.view()) {
             Some(None) => return Ok(Rest::Postponed),
             view => view.flatten(),
@@ -125,18 +147,30 @@ async fn read(frontend: &Frontend, id: ConnectionId, mut reads: Reads) -> Done {
         let mut state = shared.lock();
         let long = state.sessions.finish_reads(id, reads, shared.now());
         state.wake(Some(id));
-        Ok::<_, Error>(
-            long.zip(view)
-                .map_or(Rest::Nothing(memory), |long| Rest::Long(Box::new(long))),
-        )
-    });
-    let (long, view) = match quick.await?? {
-        Rest::Nothing(memory) => return Ok(memory),
-        Rest::Long(long) => *long,
-        Rest::Postponed => {
-            frontend.handle.wait_for_tree_view().await;
-            postpone(frontend, id).await;
-            return Ok(None);
+        Ok(long
+            .zip(view)
+            .map_or(Rest::Nothing(memory), |long| Rest::Long(Box::new(long))))
+    }
+}
+
+async fn read(frontend: &Frontend, id: ConnectionId, reads: Reads) -> Done {
+    let (handle, client) = (&frontend.handle, client(frontend, id));
+    let mut rest = handle
+        .read_tree(quick_reads(frontend, id, client, reads, false))
+        .await??;
+    let (long, view) = loop {
+        match rest {
+            Rest::Nothing(memory) => return Ok(memory),
+            Rest::NeedsTurn(reads) => {
+                let read = quick_reads(frontend, id, client, *reads, true);
+                rest = Box::pin(handle.read_tree_in_turn(client.address, read)).await??;
+            }
+            Rest::Long(long) => break *long,
+            Rest::Postponed => {
+                handle.wait_for_tree_view().await;
+                postpone(frontend, id).await;
+                return Ok(None);
+            }
         }
     };
     let long = Arc::new(long);

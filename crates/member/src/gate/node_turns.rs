@@ -1,48 +1,54 @@
 //! Lets long reads on the node's thread alternate with its other work, instead of running one after the other.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::sync::{Arc, PoisonError};
 
-use tokio::time::Instant;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 
-/// A read that takes longer is slow.
-const SLOW: Duration = Duration::from_millis(1);
-
-/// Reads take turns for at most this long after a slow one, which may merely have been preempted.
-const MAX_AFTER_SLOW: Duration = Duration::from_millis(5);
-
-/// A read that may well be short does not queue behind those that are known to be long.
-pub(super) enum Length {
-    Long,
-    Unknown,
-}
+type Queue = Arc<Mutex<()>>;
 
 #[derive(Debug, Default)]
 pub(super) struct NodeTurns {
-    turns: [tokio::sync::Mutex<()>; 2],
-    slow_until: Mutex<Option<Instant>>,
+    /// Only the first read of each address waits for `turn`, so a client with many reads delays another by one.
+    by_address: std::sync::Mutex<BTreeMap<Option<IpAddr>, Queue>>,
+    turn: Queue,
 }
 
 impl NodeTurns {
-    /// Waits for the other reads of this length, and lets the requests that have arrived meanwhile go first.
-    pub async fn take(&self, length: Length) -> tokio::sync::MutexGuard<'_, ()> {
-        let turn = self.turns[length as usize].lock().await;
+    fn queue(&self, client: Option<IpAddr>) -> Queue {
+        let mut queues = self.by_address.lock().unwrap_or_else(PoisonError::into_inner);
+        if queues.len().is_power_of_two() {
+            queues.retain(|_, queue| Arc::strong_count(queue) > 1);
+        }
+        queues.entry(client).or_default().clone()
+    }
+
+    /// Waits for a turn, and lets the requests that have arrived meanwhile go first.
+    pub async fn take(&self, client: Option<IpAddr>) -> [OwnedMutexGuard<()>; 2] {
+        let turn = [
+            self.queue(client).lock_owned().await,
+            self.turn.clone().lock_owned().await,
+        ];
         tokio::task::yield_now().await;
         turn
     }
+}
 
-    pub fn is_after_slow_read(&self) -> bool {
-        self.slow_until().is_some_and(|until| Instant::now() < until)
-    }
+#[cfg(test)]
+mod tests {
+    use std::cell::RefCell;
 
-    pub fn timed<R>(&self, read: impl FnOnce() -> R) -> R {
-        let (begun, result) = (Instant::now(), read());
-        let took = begun.elapsed();
-        *self.slow_until() = (took > SLOW).then(|| begun + took + took.min(MAX_AFTER_SLOW));
-        result
-    }
+    use super::*;
 
-    fn slow_until(&self) -> MutexGuard<'_, Option<Instant>> {
-        self.slow_until.lock().unwrap_or_else(PoisonError::into_inner)
+    #[tokio::test]
+    async fn a_client_with_many_reads_delays_another_by_one() {
+        let (turns, order) = (NodeTurns::default(), RefCell::new(Vec::new()));
+        let read = async |host| {
+            let _turn = turns.take(Some([127, 0, 0, host].into())).await;
+            order.borrow_mut().push(host);
+        };
+        tokio::join!(read(2), read(2), read(2), read(1));
+        assert_eq!(*order.borrow(), [2, 1, 2, 2]);
     }
 }

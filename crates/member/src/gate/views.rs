@@ -1,6 +1,7 @@
 //! Reads whose results are built as a whole, within the memory budget. A read runs between two entries if it is
 //! quick, and otherwise on a view.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use quorate_kv::reserved::Limit;
@@ -8,7 +9,6 @@ use quorate_kv::zookeeper::Tree;
 use quorate_kv::{Kv, ListError, ReadView};
 
 use super::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
-use super::node_turns::Length;
 use super::permit::Permit;
 use super::workers::Work;
 use crate::Error;
@@ -86,7 +86,7 @@ impl<'a> Latest<'a> {
 
 impl Permit<'_> {
     /// Runs `read` between two entries. It is linearizable unless `serializable` allows this member's state.
-    async fn read_latest<R: Send + 'static>(
+    pub(crate) async fn read_latest<R: Send + 'static>(
         &self,
         serializable: bool,
         read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
@@ -110,32 +110,20 @@ impl Permit<'_> {
         if let Some(found) = small.await?? {
             return Ok(Some(found));
         }
-        let _turn = self.gate.node_turns.take(Length::Long).await;
-        self.read_latest(true, move |latest| latest.read_within(QUICK, read))
+        self.read_in_turn(self.caller.address, move |latest| latest.read_within(QUICK, read))
             .await?
     }
 
-    /// The same for a read of this member's state that can run only once. It takes a turn if it would directly follow a slow one.
-    pub async fn read_once<R: Send + 'static>(
+    /// Runs a read of this member's state between two entries, when it is this client's turn.
+    pub(crate) async fn read_in_turn<R: Send + 'static>(
         &self,
+        client: Option<IpAddr>,
         read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
     ) -> Result<R, Error> {
-        let turns = self.gate.node_turns.clone();
-        let first = self.read_latest(true, move |latest| {
-            if turns.is_after_slow_read() {
-                Err(read)
-            } else {
-                Ok(turns.timed(|| read(latest)))
-            }
-        });
-        let read = match first.await? {
-            Ok(result) => return Ok(result),
-            Err(read) => read,
-        };
-        let _turn = self.gate.node_turns.take(Length::Unknown).await;
-        let turns = self.gate.node_turns.clone();
-        self.read_latest(true, move |latest| turns.timed(|| read(latest)))
-            .await
+        let _turn = self.gate.node_turns.take(client).await;
+        // A repair may have begun while the request waited.
+        self.gate.ready().await?;
+        self.read_latest(true, read).await
     }
 
     /// Runs a read of this member's state on a worker. It gets its view only when its turn has come, so the queue

@@ -134,7 +134,18 @@ impl ZooKeeper {
         read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
     ) -> Result<R, Error> {
         let permit = self.gate.admit_local(&ANONYMOUS).await?;
-        permit.read_once(read).await
+        permit.read_latest(true, read).await
+    }
+
+    /// Like [`read_tree`](ZooKeeper::read_tree), for a read that may take milliseconds. Such reads take turns.
+    #[doc(hidden)]
+    pub async fn read_tree_in_turn<R: Send + 'static>(
+        &self,
+        client: Option<IpAddr>,
+        read: impl FnOnce(Latest<'_>) -> R + Send + 'static,
+    ) -> Result<R, Error> {
+        let permit = self.gate.admit_local(&ANONYMOUS).await?;
+        permit.read_in_turn(client, read).await
     }
 
     /// Waits until a view probably fits in memory.
