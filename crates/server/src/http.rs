@@ -12,8 +12,8 @@ mod origins;
 mod parked;
 mod probes;
 pub(crate) mod recent;
+mod socket_turns;
 mod variables;
-mod write_turns;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
@@ -61,7 +61,8 @@ pub(crate) struct Context {
     pub started: SystemTime,
     /// Open client connections.
     pub connections: Arc<AtomicUsize>,
-    pub write_turns: write_turns::WriteTurns,
+    pub socket_turns: socket_turns::SocketTurns,
+    pub scrape_turn: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Context {
@@ -75,7 +76,7 @@ impl Context {
                 .as_ref()
                 .map(|zookeeper| zookeeper.for_thread(replica.clone())),
             replica,
-            write_turns: Default::default(),
+            socket_turns: Default::default(),
             ..self.clone()
         }
     }

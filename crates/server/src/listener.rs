@@ -21,6 +21,9 @@ use crate::sockets::{Detached, Socket, Stream};
 use crate::tls::{ClientTls, SchemeMismatches, begins_with_tls, refuse_scheme};
 use crate::zookeeper::subject;
 
+/// Connections accepted between two polls of the sockets, so that a burst does not delay the established ones.
+const ACCEPT_BATCH: usize = 16;
+
 /// The pause when the process has no descriptors left, so that accepting does not spin.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
@@ -211,7 +214,10 @@ pub(crate) async fn accept(
     let slots = &connections.slots;
     let mut shares = Shares::default();
     let (mut warned_full, mut warned_refusal) = (None, None);
-    loop {
+    for place in (1..=ACCEPT_BATCH).cycle() {
+        if place == ACCEPT_BATCH {
+            tokio::task::yield_now().await;
+        }
         if slots.available_permits() == 0 && may_warn(&mut warned_full) {
             tracing::warn!("the open file limit is reached: new client connections wait until others close");
         }

@@ -234,7 +234,8 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         health_checks: Arc::default(),
         started: SystemTime::now(),
         connections: Arc::default(),
-        write_turns: Default::default(),
+        socket_turns: Default::default(),
+        scrape_turn: Arc::default(),
     });
     let measured = ctx.clone();
     running.spawn(supervise("round-trip metrics", move || {

@@ -84,7 +84,10 @@ impl ConnectionHandler for HttpHandler {
             .budget()
             .connect(connection.address.map(|address| address.ip()));
         let service = ConnectionService {
-            socket: Cork::new(AnyAuthority::new(connection.stream), self.ctx.write_turns.clone()),
+            socket: Cork::new(
+                AnyAuthority::new(connection.stream),
+                self.ctx.socket_turns.clone(),
+            ),
             parking: Parking::default(),
             joiner: ChunkJoiner::default(),
             handler: self,

@@ -1,7 +1,7 @@
 //! [`Cork`] gathers what a connection writes in one turn, so that it leaves in one system call. The HTTP/2
 //! layer writes every frame of more than a few hundred bytes at once. Ten responses or ten watchers' events
 //! on a connection would cost ten calls. [`drive`] polls the connection and writes the buffer out after each
-//! poll. Large writes [take turns](super::write_turns).
+//! poll. Large reads and writes [take turns](super::socket_turns).
 
 mod lookahead;
 
@@ -13,13 +13,16 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use super::write_turns::{WriteTurns, Writer};
+use super::socket_turns::{Direction, SocketTurns};
 
 /// At most this many bytes gather. Beyond that, writes go out at once, and the writer waits for the peer.
 const LIMIT: usize = 64 << 10;
 
 /// The HTTP/1 layer doubles its buffer whenever a read fills it, up to 400 KiB that no budget counts.
 const MAX_READ: usize = (32 << 10) - 1;
+
+/// A read of this length probably belongs to a large request. Both HTTP layers begin with buffers of this size.
+const LONG_READ: usize = 8 << 10;
 
 /// A socket whose writes gather until [`drive`] writes them out. Clones share it.
 pub(crate) struct Cork<T>(Arc<Mutex<Inner<T>>>);
@@ -28,7 +31,10 @@ struct Inner<T> {
     socket: T,
     /// Input that precedes the socket's.
     unread: Vec<u8>,
-    writer: Writer,
+    reader: Direction,
+    /// Whether the last read was so long that the next needs a turn.
+    is_uploading: bool,
+    writer: Direction,
     /// Whether the connection has tried to write since it last flushed.
     is_writing: bool,
     gathered: BytesMut,
@@ -49,11 +55,14 @@ impl<T> Clone for Cork<T> {
 }
 
 impl<T> Cork<T> {
-    pub fn new(socket: T, turns: WriteTurns) -> Cork<T> {
+    pub fn new(socket: T, turns: SocketTurns) -> Cork<T> {
+        let [reader, writer] = Direction::both(turns);
         Cork(Arc::new(Mutex::new(Inner {
             socket,
             unread: Vec::new(),
-            writer: Writer::new(turns),
+            reader,
+            is_uploading: false,
+            writer,
             is_writing: false,
             gathered: BytesMut::new(),
             unflushed: false,
@@ -91,9 +100,11 @@ where
             inner.failed = Some(error);
             cx.waker().wake_by_ref();
         }
+        inner.reader.end_poll(cx);
         inner.writer.end_poll(cx);
         if ended.is_ready() {
             inner.released = true;
+            inner.reader.leave();
             inner.writer.leave();
         }
         // At the end, a peer that does not read loses the rest. A connection that ended in order was shut
@@ -156,14 +167,22 @@ impl<T: AsyncRead + Unpin> Inner<T> {
         into: &mut ReadBuf<'_>,
         max: usize,
     ) -> Poll<io::Result<()>> {
-        let socket = Pin::new(&mut self.socket);
-        if into.remaining() <= max {
-            return socket.poll_read(cx, into);
+        if self.is_uploading && !self.released {
+            ready!(self.reader.poll_allowance(cx, MAX_READ));
         }
-        let mut part = ReadBuf::new(into.initialize_unfilled_to(max));
-        ready!(socket.poll_read(cx, &mut part))?;
-        let length = part.filled().len();
-        into.advance(length);
+        self.is_uploading = false;
+        let (socket, before) = (Pin::new(&mut self.socket), into.filled().len());
+        if into.remaining() <= max {
+            ready!(socket.poll_read(cx, into))?;
+        } else {
+            let mut part = ReadBuf::new(into.initialize_unfilled_to(max));
+            ready!(socket.poll_read(cx, &mut part))?;
+            let length = part.filled().len();
+            into.advance(length);
+        }
+        let length = into.filled().len() - before;
+        self.reader.moved += length;
+        self.is_uploading = length >= LONG_READ;
         Poll::Ready(Ok(()))
     }
 }
@@ -200,7 +219,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
             inner.unflushed = true;
             let result = Pin::new(&mut inner.socket).poll_write_vectored(cx, &first_bytes(from, allowed));
             if let Poll::Ready(Ok(written)) = result {
-                inner.writer.written += written;
+                inner.writer.moved += written;
             }
             if released {
                 inner.writer.end_write();
@@ -208,7 +227,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Cork<T> {
             return result;
         }
         // What gathers is not split, so it may exceed the turn a little.
-        inner.writer.written += length;
+        inner.writer.moved += length;
         if inner.gathered.is_empty() {
             inner.gathered = BytesMut::with_capacity(length.max(inner.last_length));
         }
@@ -250,7 +269,7 @@ mod tests {
     use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 
     use super::*;
-    use crate::http::write_turns::ROUND;
+    use crate::http::socket_turns::ROUND;
 
     /// A socket that counts what is written to it.
     struct Counting {
@@ -298,7 +317,7 @@ mod tests {
             writes: 0,
             fails: false,
         };
-        (Cork::new(counting, WriteTurns::default()), peer)
+        (Cork::new(counting, SocketTurns::default()), peer)
     }
 
     #[tokio::test]
@@ -342,7 +361,7 @@ mod tests {
             (16_388, true),
             (SIZE, true),
         ] {
-            let (turns, total) = (WriteTurns::default(), Arc::new(AtomicUsize::new(0)));
+            let (turns, total) = (SocketTurns::default(), Arc::new(AtomicUsize::new(0)));
             let send = |mut left: usize, capacity| {
                 let (socket, peer) = duplex(capacity);
                 let (cork, total) = (Cork::new(socket, turns.clone()), total.clone());
@@ -486,5 +505,34 @@ mod tests {
         let ended = drive(std::pin::pin!(connection), &cork).await;
         assert_eq!(ended.expect_err("told").kind(), io::ErrorKind::BrokenPipe);
         assert!(cork.lock().gathered.is_empty(), "nobody tries that again");
+    }
+
+    #[tokio::test]
+    async fn a_small_read_passes_large_ones() {
+        const SIZE: usize = 1 << 20;
+        let (turns, total) = (SocketTurns::default(), Arc::new(AtomicUsize::new(0)));
+        let mut readers = Vec::new();
+        for size in [SIZE; 8].into_iter().chain([100]) {
+            let (socket, mut peer) = duplex(size);
+            peer.write_all(&vec![0; size]).await.unwrap();
+            let (cork, total) = (Cork::new(socket, turns.clone()), total.clone());
+            readers.push(async move {
+                let (mut input, mut buffer) = (cork.clone(), vec![0; SIZE]);
+                let reading = async {
+                    while let length @ 1.. = input.read(&mut buffer).await.unwrap() {
+                        total.fetch_add(length, Relaxed);
+                    }
+                };
+                drive(std::pin::pin!(reading), &cork).await;
+                total.load(Relaxed)
+            });
+        }
+        let mut readers = Vec::from_iter(readers.into_iter().map(tokio::spawn));
+        let before_small = readers.pop().unwrap().await.unwrap();
+        assert!(before_small < SIZE, "{before_small}");
+        for reader in readers {
+            reader.await.unwrap();
+        }
+        assert_eq!(total.load(Relaxed), 8 * SIZE + 100);
     }
 }

@@ -13,8 +13,15 @@ use quorate::MetricsText;
 use super::Context;
 use crate::config::{API_VERSION, CLUSTER_VERSION};
 
+/// Lets one scrape proceed between two polls of the sockets. A page takes about a millisecond.
+async fn take_turn(ctx: &Context) {
+    let _turn = ctx.scrape_turn.lock().await;
+    quorate::when_woken(tokio::task::yield_now()).await;
+}
+
 /// Returns the whole page.
 pub(super) async fn render(ctx: &Context) -> String {
+    take_turn(ctx).await;
     let (metrics, status) = (ctx.replica.node().metrics(), ctx.replica.node().status());
     let mut page = MetricsText::default();
     page.etcd_server(metrics, &status);
@@ -48,6 +55,8 @@ pub(super) async fn render(ctx: &Context) -> String {
     if let Some(zookeeper) = &ctx.zookeeper {
         zookeeper.render_metrics(&mut page).await;
     }
+    // Many scrapes may have waited for the same count of nodes.
+    take_turn(ctx).await;
     super::consul::render_metrics(ctx, &mut page);
     process::render(&mut page, ctx.started);
     page.quorate(metrics, &status);

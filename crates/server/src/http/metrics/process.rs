@@ -44,8 +44,7 @@ pub(super) fn render(page: &mut MetricsText, started: SystemTime) {
             }
         }
     }
-    if let Ok(open) = fs::read_dir("/proc/self/fd") {
-        let open = open.count();
+    if let Some(open) = open_files() {
         for name in ["process_open_fds", "os_fd_used"] {
             page.gauge(name, "Open files.", open);
         }
@@ -60,6 +59,15 @@ pub(super) fn render(page: &mut MetricsText, started: SystemTime) {
     let (total, resident) = (sizes.next().unwrap_or(0), sizes.next().unwrap_or(0));
     page.gauge("process_virtual_memory_bytes", "Bytes of address space.", total);
     page.gauge("process_resident_memory_bytes", "Bytes in memory.", resident);
+}
+
+/// Since Linux 6.2, the directory's size is its number of entries. Listing it takes a microsecond for each.
+fn open_files() -> Option<u64> {
+    const DIRECTORY: &str = "/proc/self/fd";
+    match fs::metadata(DIRECTORY).ok()?.len() {
+        0 => Some(fs::read_dir(DIRECTORY).ok()?.count() as u64),
+        count => Some(count),
+    }
 }
 
 /// A column of the lines `IpExt:`, the first of which has the names.

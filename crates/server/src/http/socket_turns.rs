@@ -1,7 +1,7 @@
-//! Lets the large writes of one thread take turns. Without that, one large event for many watchers would be written to
-//! all of them before the thread reads its next request.
+//! Lets the large reads and writes of one thread take turns. Without that, one large event for many watchers would be
+//! written to all of them before the thread reads its next request.
 //!
-//! A connection needs a turn to write [`LARGE`] bytes or more in one poll. The bytes that it has used return to the
+//! A connection needs a turn to move [`LARGE`] bytes or more in one poll. The bytes that it has used return to the
 //! queue after the runtime has polled its sockets. A turn lasts for one poll, so a client that does not read holds none.
 
 use std::sync::Arc;
@@ -18,15 +18,15 @@ const TURN: u32 = 256 << 10;
 /// The bytes of all turns between two polls of the sockets.
 pub(super) const ROUND: usize = 2 * TURN as usize;
 
-/// The queue of one thread. It has a permit for each byte.
+/// The queues of one thread, for reads and for writes. Each has a permit for each byte.
 #[derive(Clone)]
-pub(crate) struct WriteTurns(Arc<Semaphore>);
+pub(crate) struct SocketTurns([Arc<Semaphore>; 2]);
 
-/// A connection's use of the queue.
-pub(super) struct Writer {
-    turns: WriteTurns,
-    /// The bytes written in this poll.
-    pub written: usize,
+/// A connection's use of one queue.
+pub(super) struct Direction {
+    queue: Arc<Semaphore>,
+    /// The bytes read or written in this poll.
+    pub moved: usize,
     state: State,
 }
 
@@ -38,35 +38,35 @@ enum State {
     Spent(BoxFuture<'static, ()>),
 }
 
-impl Default for WriteTurns {
-    fn default() -> WriteTurns {
-        WriteTurns(Arc::new(Semaphore::new(ROUND)))
+impl Default for SocketTurns {
+    fn default() -> SocketTurns {
+        SocketTurns(std::array::from_fn(|_| Arc::new(Semaphore::new(ROUND))))
     }
 }
 
-impl Writer {
-    pub fn new(turns: WriteTurns) -> Writer {
-        Writer {
-            turns,
-            written: 0,
+impl Direction {
+    pub fn both(turns: SocketTurns) -> [Direction; 2] {
+        turns.0.map(|queue| Direction {
+            queue,
+            moved: 0,
             state: State::Idle,
-        }
+        })
     }
 
-    /// How many of `length` bytes may be written now. If none, [`end_poll`](Writer::end_poll) arranges the wake-up.
+    /// How many of `length` bytes may be moved now. If none, [`end_poll`](Direction::end_poll) arranges the wake-up.
     pub fn poll_allowance(&mut self, cx: &mut Context<'_>, length: usize) -> Poll<usize> {
-        if self.written + length < LARGE {
+        if self.moved + length < LARGE {
             return Poll::Ready(length);
         }
         self.advance(cx);
         if matches!(self.state, State::Idle) {
-            let turn = self.turns.0.clone().acquire_many_owned(TURN);
+            let turn = self.queue.clone().acquire_many_owned(TURN);
             self.state = State::Queued(turn.map(|turn| turn.expect("it is never closed")).boxed());
             self.advance(cx);
         }
         match &self.state {
-            State::Granted(turn) if self.written < turn.num_permits() => {
-                Poll::Ready(length.min(turn.num_permits() - self.written))
+            State::Granted(turn) if self.moved < turn.num_permits() => {
+                Poll::Ready(length.min(turn.num_permits() - self.moved))
             }
             _ => Poll::Pending,
         }
@@ -74,12 +74,12 @@ impl Writer {
 
     /// Call this after each poll of the connection.
     pub fn end_poll(&mut self, cx: &mut Context<'_>) {
-        let written = std::mem::take(&mut self.written);
+        let moved = std::mem::take(&mut self.moved);
         match &mut self.state {
             State::Idle => return,
-            State::Granted(_) if written == 0 => return self.leave(),
+            State::Granted(_) if moved == 0 => return self.leave(),
             State::Granted(turn) => {
-                let used = turn.split(written.min(turn.num_permits()));
+                let used = turn.split(moved.min(turn.num_permits()));
                 // The connection's streams may wake it before the sockets are polled.
                 self.state = State::Spent(when_woken(tokio::task::yield_now()).map(|()| drop(used)).boxed());
             }
@@ -93,11 +93,11 @@ impl Writer {
         }
     }
 
-    /// Replaces [`end_poll`](Writer::end_poll) for a connection whose polls are not seen. Its turn lasts for one write.
+    /// Replaces [`end_poll`](Direction::end_poll) for a connection whose polls are not seen. Its turn lasts for one write.
     pub fn end_write(&mut self) {
-        let written = std::mem::take(&mut self.written);
+        let moved = std::mem::take(&mut self.moved);
         if let State::Granted(mut turn) = std::mem::replace(&mut self.state, State::Idle) {
-            let used = turn.split(written);
+            let used = turn.split(moved);
             tokio::spawn(tokio::task::yield_now().map(|()| drop(used)));
         }
     }
