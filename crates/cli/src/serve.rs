@@ -251,6 +251,10 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         recover::force(&node_dir)?;
     }
     announce(&settings);
+    let limit = settings
+        .memory_limit
+        .unwrap_or_else(|| quorate_server::MemoryLimit::detect().0);
+    crate::allocator::purge_near(limit.bytes());
     settings.data_dir = node_dir;
     crate::block_on(async {
         let partition = Partition::of_this_process();
