@@ -41,18 +41,20 @@ impl Renewable {
         who: Option<Requester>,
         id: SessionId,
     ) -> Result<Option<Session>, Error> {
-        if let Some((permitted, session)) = self.lock().sessions.get(&id)
-            && *permitted == who
-            && who.is_some() == needs_user
-        {
-            return Ok(Some(session.clone()));
-        }
+        let remembered = async {
+            tokio::time::sleep(permit.store().member.config.heartbeat).await;
+            let (permitted, session) = self.lock().sessions.get(&id).cloned()?;
+            (permitted == who && who.is_some() == needs_user).then_some(session)
+        };
         let read = move |state: State<'_>, _: &mut Limit| {
             Ok((state.own_session(id)?, state.always_owns_session(id)?))
         };
-        let (session, is_lasting) = read_as(permit, who.clone(), false, RESPONSE_COPIES, &read)
-            .await?
-            .value;
+        // The read comes first, because only it sees the changes of users that this member has yet to apply.
+        let (session, is_lasting) = tokio::select! {
+            biased;
+            found = read_as(permit, who.clone(), false, RESPONSE_COPIES, &read) => found?.value,
+            Some(session) = remembered => return Ok(Some(session)),
+        };
         if let Some(session) = session.as_ref().filter(|_| is_lasting) {
             self.add(who, session.clone());
         }
@@ -61,6 +63,13 @@ impl Renewable {
 
     fn add(&self, who: Option<Requester>, session: Session) {
         let mut known = self.lock();
+        if known
+            .sessions
+            .get(&session.id)
+            .is_some_and(|(permitted, _)| *permitted == who)
+        {
+            return;
+        }
         if known.bytes > MAX_BYTES {
             *known = Known::default();
         }
