@@ -64,20 +64,24 @@ impl Epochs {
         self.current.horizons == *horizons
     }
 
-    /// Begins an epoch at the horizons of `now`. Older views give way to a new one if the pool is full.
+    /// Begins an epoch at the horizons of `now`. Older views give way to a new one if views alone fill the pool. Events
+    /// do not count, because other clients' stalled watches must not cancel this one.
     pub(crate) fn begin(&mut self, now: EventView) {
         let ended = self.replace(now.view.horizons(), now.rebuilds);
         let Some((meter, capacity)) = self.pool.get().filter(|_| Arc::strong_count(&ended) > 1) else {
             return;
         };
-        let charge = meter.charge(now.view.pinned_memory().map(|(_, bytes)| bytes).sum());
-        *lock(&ended.kept) = Some((Arc::new(now), charge));
-        self.ended.retain(|older| {
-            let Some(older) = older.upgrade() else {
-                return false;
-            };
-            lock(&older.kept).take_if(|_| meter.bytes() > *capacity).is_none()
-        });
+        let memory = |kept: &EventView| kept.view.pinned_memory().map(|(_, bytes)| bytes).sum::<usize>();
+        let mut total = memory(&now);
+        *lock(&ended.kept) = Some((Arc::new(now), meter.charge(total)));
+        for older in self.ended.iter().rev().filter_map(Weak::upgrade) {
+            lock(&older.kept).take_if(|(view, _)| {
+                total += memory(view);
+                total > *capacity
+            });
+        }
+        self.ended
+            .retain(|older| older.upgrade().is_some_and(|older| lock(&older.kept).is_some()));
         self.ended.push(Arc::downgrade(&ended));
     }
 

@@ -248,3 +248,14 @@ fn a_response_continues_after_a_snapshot_but_not_after_a_repair() {
         assert_eq!(cursor.step(&kv.event_view(), WINDOW), Err(Error::Compacted));
     }
 }
+
+#[test]
+fn the_events_of_other_streams_do_not_take_the_view_of_a_slow_watcher() {
+    let mut member = Member::new(3000);
+    let slow = member.watch("a", "b", 0);
+    member.delete();
+    let _others = member.meter.charge(2 * POOL);
+    (0..3).for_each(|_| member.put_and_compact("a"));
+    let responses = member.responses(slow);
+    assert!(!responses[0].canceled && responses[0].events.len() >= 3000);
+}
