@@ -502,11 +502,28 @@ fn a_store_overflows_before_it_runs_out_of_bulk_deletes() {
 
 #[test]
 fn a_full_disk_stops_the_flush_of_a_bulk_delete_until_there_is_space() {
+    flush_as_space_returns([Command::DeleteRange(deletion(text("\0"), text("\0")))]);
+}
+
+#[test]
+fn a_full_disk_stops_the_flush_of_many_small_changes_until_there_is_space() {
+    let change = |n| match format!("{n:0500}") {
+        key if n % 3 == 0 => Command::Put(PutRequest {
+            lease: 1,
+            ..put(key, "")
+        }),
+        key => Command::DeleteRange(deletion(key.into(), text(""))),
+    };
+    flush_as_space_returns([Command::grant(1, 60)].into_iter().chain((0..1500).map(change)));
+}
+
+fn flush_as_space_returns(commands: impl IntoIterator<Item = Command>) {
     let mut pair = Pair::new(FLUSH_BYTES);
     // There is no reserve, and the reads show how far a flush gets.
     let tight = Options {
         cache_bytes: 0,
         slack_bytes: 0,
+        backlog_bytes: 2 * FLUSH_BYTES,
         ..options(FLUSH_BYTES)
     };
     pair.disk = MemDisk::default();
@@ -514,7 +531,7 @@ fn a_full_disk_stops_the_flush_of_a_bulk_delete_until_there_is_space() {
     (0..1500).for_each(|n| pair.run(&Command::Put(put(format!("{n:0500}"), ""))));
     jobs(&mut pair.small, true);
     let (durable, hash) = (pair.small.durable(), pair.small.hash());
-    pair.run(&Command::DeleteRange(deletion(text("\0"), text("\0"))));
+    commands.into_iter().for_each(|command| pair.run(&command));
 
     let (mut capacity, mut reads) = (pair.small.size().total as usize, Vec::new());
     while pair.small.durable() == durable {

@@ -32,9 +32,9 @@ impl Kv {
         }
     }
 
-    /// Whether a flush has found no space, and so much waits that deletes should save memory rather than time.
+    /// Whether the disk is full, and so much waits that deletes should save memory rather than time.
     pub(super) fn is_short_of_memory(&self) -> bool {
-        self.store.waits_for_room() && self.unflushed_bytes() >= self.store.options().backlog_bytes
+        self.store.space_low() && self.unflushed_bytes() >= self.store.options().backlog_bytes
     }
 
     fn unflushed_bytes(&self) -> usize {

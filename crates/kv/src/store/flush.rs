@@ -266,7 +266,7 @@ impl Flush {
         Ok(())
     }
 
-    /// Whether more of a bulk delete may be written. On a full disk, all its pages would otherwise wait in memory.
+    /// Whether more of a large table may be written. On a full disk, all its pages would otherwise wait in memory.
     fn has_space(&self, copy: Option<&CopyTxn<'_>>) -> io::Result<bool> {
         let is_bounded = self.backend.deferred_bytes() <= self.options.flush_bytes as u64;
         // The reserve belongs to the new store once this one is replaced.
@@ -279,7 +279,7 @@ impl Flush {
                     .drain_with(self.use_reserve.then_some(&*self.reserve))?))
     }
 
-    /// `None` if the disk has no space for a bulk delete. The transaction is then rolled back.
+    /// `None` if the disk has no space for a bulk delete or a very large table. The transaction is then rolled back.
     fn transact(&self, rewrite: &mut Rewrite) -> io::Result<Option<Flushed>> {
         let all = matches!(rewrite, Rewrite::Due);
         if self.frozen.is_none() && !all && self.before.is_compacted() {
@@ -290,7 +290,12 @@ impl Flush {
             .frozen
             .as_ref()
             .is_some_and(|frozen| frozen.table.bulk_delete.is_some());
-        if has_bulk_delete && !self.has_space(None)? {
+        // A table that a full disk has held back may be too large for its pages to wait in memory, also if a little
+        // space has returned since.
+        let backlog = self.options.backlog_bytes;
+        let bytes = self.frozen.as_ref().map_or(0, |frozen| frozen.table.bytes());
+        let in_portions = bytes > backlog && self.shared.space_low() || bytes / 3 > backlog / 2;
+        if (has_bulk_delete || in_portions) && !self.has_space(None)? {
             return Ok(None);
         }
         let txn = begin(&self.db)?;
@@ -314,7 +319,9 @@ impl Flush {
                 inserted: &frozen.inserted,
                 left_out: 0,
             };
-            if !writer.write_table(&frozen.table, &self.view, || self.has_space(copy.as_ref()))? {
+            if !writer.write_table(&frozen.table, &self.view, in_portions, || {
+                self.has_space(copy.as_ref())
+            })? {
                 txn.abort().map_err(engine)?;
                 return Ok(None);
             }

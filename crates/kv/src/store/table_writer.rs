@@ -43,11 +43,12 @@ pub(super) struct TableWriter<'a> {
 
 impl TableWriter<'_> {
     /// Writes a table whose rows override those of `view`, with its bulk deletes. It asks `may_continue` before each
-    /// portion of those, and returns whether it has written everything.
+    /// portion of those, and with `in_portions` also of the other rows. Returns whether it has written everything.
     pub fn write_table(
         &mut self,
         table: &Table,
         view: &View,
+        in_portions: bool,
         may_continue: impl Fn() -> io::Result<bool>,
     ) -> io::Result<bool> {
         for active in Vec::from_iter(table.stack()).into_iter().rev() {
@@ -71,14 +72,54 @@ impl TableWriter<'_> {
                     }
                 }
             }
-            self.write_all_but_keys(active)?;
-            self.write_keys(&active.keys)?;
+            if !in_portions {
+                self.write_all_but_keys(active)?;
+                self.write_keys(&active.keys)?;
+            } else if !self.write_in_portions(active, &may_continue)? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn write_in_portions(
+        &mut self,
+        table: &Table,
+        may_continue: &dyn Fn() -> io::Result<bool>,
+    ) -> io::Result<bool> {
+        self.write_rows::<Leases>(table)?;
+        Ok(self.write_changes(&table.changes, may_continue)?
+            && self.write_portions::<Attached>(table, may_continue, |writer, rows| {
+                writer.write_rows::<Attached>(rows)
+            })?
+            && self
+                .write_portions::<Keys>(table, may_continue, |writer, rows| writer.write_keys(&rows.keys))?)
+    }
+
+    fn write_portions<R: Row>(
+        &mut self,
+        table: &Table,
+        may_continue: &dyn Fn() -> io::Result<bool>,
+        write: impl Fn(&mut Self, &Table) -> io::Result<()>,
+    ) -> io::Result<bool> {
+        let (mut rows, mut portion) = (R::layer(table).iter().peekable(), Table::default());
+        while let Some((key, value)) = rows.next() {
+            match value {
+                Some(value) => portion.put::<R>(key.clone(), value.clone()),
+                None => portion.delete::<R>(key.clone()),
+            }
+            if portion.bytes() > PORTION_BYTES.min(self.options.flush_bytes) || rows.peek().is_none() {
+                if !may_continue()? {
+                    return Ok(false);
+                }
+                write(self, &std::mem::take(&mut portion))?;
+            }
         }
         Ok(true)
     }
 
     pub fn write_all_but_keys(&mut self, table: &Table) -> io::Result<()> {
-        self.write_changes(&table.changes)?;
+        self.write_changes(&table.changes, &|| Ok(true))?;
         self.write_rows::<Leases>(table)?;
         self.write_rows::<Attached>(table)
     }
@@ -159,7 +200,11 @@ impl TableWriter<'_> {
     /// Writes the changes, except those that a compaction has made garbage already. On a full disk they might
     /// find no room, and then neither would the deletions after them. The change that superseded such a change
     /// links to the last one on disk, so that physical compaction removes it.
-    fn write_changes(&mut self, changes: &Layer<Changes>) -> io::Result<()> {
+    fn write_changes(
+        &mut self,
+        changes: &Layer<Changes>,
+        may_continue: &dyn Fn() -> io::Result<bool>,
+    ) -> io::Result<bool> {
         let horizons = self.horizons;
         let before = |place: &Place| changes.get(place)?.as_ref()?.links.before;
         let superseded = changes
@@ -212,6 +257,9 @@ impl TableWriter<'_> {
             put_bytes(&mut batch, &row);
             batch_bytes += value.len() - rest.len() + row.len();
             if batch_bytes >= BATCH_BYTES || live.peek().is_none() {
+                if !may_continue()? {
+                    return Ok(false);
+                }
                 long.put_sorted(&batch_pieces)?;
                 writer.put_batch(&mut batch)?;
                 self.inserted
@@ -220,6 +268,6 @@ impl TableWriter<'_> {
             }
         }
         self.state.stored += writer.gained + long.gained;
-        Ok(())
+        Ok(true)
     }
 }
