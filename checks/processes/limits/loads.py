@@ -157,6 +157,10 @@ def slow_readers() -> Iterator[Repeated]:
     watches = [etcd("Watch/Watch", field(1, field(1, b"part%d/" % n) + field(2, b"part%d0" % n))) for n in range(10)]
     puts = [put for n in range(10) for put in keys(b"part%d/%%d" % n, 125, 3000)]
     yield Repeated("slow readers: ordinary puts", watches, behaviors=SLOW, triggers=puts)
+    # The watchers fill the pool for events, so the observers cannot share theirs.
+    proclaim = gateway("kv/put", key=b"office/%x" % LEASE, value=VALUE, lease=LEASE)
+    observers = [*loads["election: Observe"].requests] * 10
+    yield Repeated("slow readers: observers", [*observers, *watches], behaviors=SLOW, triggers=[*puts, proclaim])
 
 
 def crowds() -> Iterator[Scripted]:
@@ -187,6 +191,8 @@ def large_commands() -> Iterator[Scripted]:
     yield Scripted("200 bulk deletes at once", scripts.delete_ranges, long_keys, ["--max-txn-ops=200"])
     # etcd exits when its disk is full.
     yield Scripted("bulk delete on a full disk", scripts.delete_on_full_disk, long_keys, is_for_etcd=False, fault="full-disk")
+    deletes, longer_keys = partial(scripts.small_deletes_on_full_disk, 50_000), partial(keys, b"old/%08d" + b"k" * 3988, 50_000, 1)
+    yield Scripted("small deletes on a full disk", deletes, longer_keys, is_for_etcd=False, fault="full-disk")
     yield Scripted("keys of a large lease", scripts.list_lease, lambda: chain([GRANT], long_keys(LEASE)))
     yield Scripted("recovery from a full quota", scripts.recover_quota, flags=[f"--quota-backend-bytes={8 << 20}"], fault="full-quota")
 

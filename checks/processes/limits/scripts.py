@@ -133,6 +133,23 @@ async def delete_on_full_disk(clients: Clients) -> None:
     await resume_writes(operator, 30)
 
 
+async def small_deletes_on_full_disk(count: int, clients: Clients) -> None:
+    """The member refuses deletes once it can neither write nor hold them. It still serves reads, and recovers."""
+    operator = await open_session(JsonSession, clients)
+    await clients.settle()
+    clients.server.disk.fill()
+    try:
+        for at in range(0, count, 5):
+            await operator.call("kv/deleterange", key=b64(b"old/%08d" % at), range_end=b64(b"old/%08d" % (at + 5)))
+    except Failed as error:
+        if "database space exceeded" not in str(error) or at < count // 5:
+            raise
+    await asyncio.sleep(3)
+    await operator.read("x")
+    clients.server.disk.free()
+    await resume_writes(operator, 30)
+
+
 async def list_lease(clients: Clients) -> None:
     requests: list[Request] = [etcd("Lease/LeaseTimeToLive", field(1, LEASE) + field(2, 1)), gateway("lease/timetolive", ID=LEASE, keys=True)]
     await asyncio.gather(*(clients.call(request, LONG_KEYS * len(LONG_KEY % 0)) for request in requests))
