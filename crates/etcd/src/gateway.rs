@@ -293,14 +293,14 @@ async fn dispatch(
             ))
             .await
             {
-                Ok(responses) => streamed(responses, deadline),
+                Ok(responses) => streamed(&api, responses, deadline),
                 // The stream has reported its failure itself.
                 Err(status) => text(http_status(status.code()), JSON, body::only_error(&status)),
             }
         }
         "maintenance/snapshot" => match collected::<SnapshotRequest>(&api, body, upload).await {
             Ok(_) => match api.send_snapshot(caller).await {
-                Ok(responses) => streamed(responses, deadline),
+                Ok(responses) => streamed(&api, responses, deadline),
                 Err(status) => stream_failed(&status),
             },
             Err(status) => stream_failed(&status),
@@ -308,7 +308,7 @@ async fn dispatch(
         "election/observe" => match collected::<LeaderRequest>(&api, body, upload).await {
             Ok(request) => match body::first(api.observe_leader(request.name, caller.clone())).await {
                 Ok(responses) => {
-                    streamed(responses, deadline).map(|body| chunks::whole_frames(body, chunking))
+                    streamed(&api, responses, deadline).map(|body| chunks::whole_frames(body, chunking))
                 }
                 Err(status) => stream_failed(&status),
             },
@@ -432,12 +432,15 @@ fn of_chunks(chunks: Chunks, deadline: Option<Instant>) -> Response<Body> {
 }
 
 /// A line for each response, up to the deadline.
-fn streamed<S, M>(responses: S, deadline: Option<Instant>) -> Response<Body>
+fn streamed<S, M>(api: &Api, responses: S, deadline: Option<Instant>) -> Response<Body>
 where
     S: Stream<Item = Result<M, Status>> + Send + Unpin + 'static,
     M: Message + Name + 'static,
 {
-    of_lines(Body::new(Lines::new(UntilDeadline::new(responses, deadline))))
+    of_lines(Body::new(Lines::new(
+        api,
+        UntilDeadline::new(responses, deadline),
+    )))
 }
 
 fn of_lines(body: Body) -> Response<Body> {

@@ -12,12 +12,14 @@ use http_body_util::BodyExt;
 use prost::{Message, Name};
 use quorate_proto::json;
 use tokio::sync::mpsc;
-use tokio::task::JoinHandle;
+use tokio::task::JoinSet;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
 use crate::errors;
+use crate::grpc::Api;
+use crate::transfer::off_thread;
 
 /// A body that is too long is read and discarded up to this many times the limit. Its sender reads the
 /// response only after it has sent the last byte, and gets it that way.
@@ -186,16 +188,18 @@ impl Scan {
 /// Responses as lines of JSON. Each is `{"result":…}`, and an error at the end is `{"error":…}`.
 pub(super) struct Lines<S> {
     responses: S,
-    /// A large response that is being encoded on a blocking thread.
-    encoding: Option<JoinHandle<Bytes>>,
+    api: Api,
+    /// Encodes a large response. It is a task, so that a client that does not read holds no turn of the workers.
+    encoding: JoinSet<Result<Bytes, Status>>,
     ended: bool,
 }
 
 impl<S> Lines<S> {
-    pub fn new(responses: S) -> Lines<S> {
+    pub fn new(api: &Api, responses: S) -> Lines<S> {
         Lines {
             responses,
-            encoding: None,
+            api: api.clone(),
+            encoding: JoinSet::new(),
             ended: false,
         }
     }
@@ -218,15 +222,15 @@ where
         }
         let result = |message: M| wrapped(r#"{"result":"#, &json::encode(&message));
         let line = loop {
-            if let Some(encoding) = &mut self.encoding {
-                let line = std::task::ready!(Pin::new(encoding).poll(cx));
-                self.encoding = None;
-                break line.map_err(|error| Status::internal(error.to_string()));
+            if let Some(line) = std::task::ready!(self.encoding.poll_join_next(cx)) {
+                break line.unwrap_or_else(|error| Err(Status::internal(error.to_string())));
             }
             match std::task::ready!(Pin::new(&mut self.responses).poll_next(cx)) {
                 None => return Poll::Ready(None),
                 Some(Ok(message)) if message.encoded_len() > MAX_INLINE => {
-                    self.encoding = Some(tokio::task::spawn_blocking(move || result(message)));
+                    let api = self.api.clone();
+                    self.encoding
+                        .spawn(async move { off_thread(&api, move || result(message)).await });
                 }
                 Some(response) => break response.map(result),
             }
