@@ -36,41 +36,27 @@ pub fn tune() {
     let _ = rustix::thread::disable_transparent_huge_pages(true);
 }
 
-/// Starts a thread that returns freed memory early while the process is near its limit. It needs Linux's `/proc`.
-///
-/// mimalloc reuses freed memory before its delay ends, so sparsely used pages stay resident as a whole. A shorter delay
-/// would cost CPU time at any size. Its timer can also be lost in a race between threads, until a purge is forced.
-pub fn purge_near(limit: usize) {
-    let Some(mut previous) = resident_bytes() else {
+/// Keeps the allocator's unused pages within a memory limit. Call this before any thread is started.
+pub fn fit_to(limit: usize) {
+    if limit < 512 << 20 {
+        // With any delay, mimalloc reuses freed memory for pages that stay resident although they are nearly empty.
+        // SAFETY: As in `tune`.
+        unsafe { mi_option_set_default(PURGE_DELAY, 0) };
         return;
-    };
-    // At 1 GB/s, the process grows by a quarter of its limit in this time.
-    let interval = Duration::from_nanos(limit as u64 / 4).min(Duration::from_secs(1));
-    let purge = move || {
+    }
+    // A race between threads can clear mimalloc's timer, which only a forced purge restarts.
+    let purge = || {
+        // `mi_collect` does nothing on a thread that has never allocated.
+        drop(std::hint::black_box(Box::new(0)));
         loop {
-            // The read fails while no file descriptor is free.
-            let resident = resident_bytes().unwrap_or(limit);
-            let is_near = resident > limit / 8 * 5;
-            if is_near {
-                mi_collect(true);
-            }
-            let is_urgent = is_near && resident != previous;
-            previous = resident;
-            std::thread::sleep(if is_urgent { interval / 16 } else { interval });
+            std::thread::sleep(Duration::from_secs(1));
+            mi_collect(true);
         }
     };
-    if let Err(error) = std::thread::Builder::new()
+    // If no thread can be started, the server reports that next.
+    let _ = std::thread::Builder::new()
         .name("quorate-purge".into())
-        .spawn(purge)
-    {
-        tracing::warn!(%error, "cannot start the thread that returns freed memory");
-    }
-}
-
-fn resident_bytes() -> Option<usize> {
-    let sizes = std::fs::read_to_string("/proc/self/statm").ok()?;
-    let pages: usize = sizes.split(' ').nth(1)?.parse().ok()?;
-    Some(pages * rustix::param::page_size())
+        .spawn(purge);
 }
 
 #[cfg(test)]

@@ -59,7 +59,7 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
                 let checked = runtime.block_on(source.check_not_rolled_back(owner.cluster));
                 checked.map_err(|error| printer.failure(error))?;
             }
-            return serve::run(args.serve.clone(), Program::Quorate);
+            return serve::run_on(args.serve.clone(), Program::Quorate, Vec::new());
         }
         None => None,
     };

@@ -159,14 +159,26 @@ fn unavailable_addresses(settings: &Settings) -> impl Iterator<Item = Failure> {
         .filter_map(|address| bind(&[address]).err())
 }
 
-/// Runs a server until it ends.
+/// Runs a server until it ends. Call this before any thread is started.
 pub fn run(args: Vec<String>, program: Program) -> Result<(), Failure> {
-    run_on(args, program, Vec::new())
+    let values = flags_of(args)?;
+    // The settings report an invalid limit.
+    if let Ok(limit) = crate::settings::memory_limit(&values) {
+        crate::allocator::fit_to(
+            limit
+                .unwrap_or_else(|| quorate_server::MemoryLimit::detect().0)
+                .bytes(),
+        );
+    }
+    run_with(values, program, Vec::new())
 }
 
 /// Like [`run`], with sockets that already listen for clients.
 pub fn run_on(args: Vec<String>, program: Program, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
-    let mut values = flags_of(args)?;
+    run_with(flags_of(args)?, program, listeners)
+}
+
+fn run_with(mut values: Values, program: Program, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
     match values.action {
         Action::Run => {}
         Action::Help => {
@@ -251,10 +263,6 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         recover::force(&node_dir)?;
     }
     announce(&settings);
-    let limit = settings
-        .memory_limit
-        .unwrap_or_else(|| quorate_server::MemoryLimit::detect().0);
-    crate::allocator::purge_near(limit.bytes());
     settings.data_dir = node_dir;
     crate::block_on(async {
         let partition = Partition::of_this_process();

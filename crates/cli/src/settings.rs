@@ -28,9 +28,10 @@ use quorate_server::{
 
 pub use addresses::Listen;
 use addresses::{TakenAddresses, advertised, flag_of, peer_addresses, ports, urls};
+pub(crate) use limits::memory_limit;
 use limits::{
     auto_compaction, backup, client_threads, finalize_after, keep_alive, max_concurrent_streams,
-    max_learners, max_request_bytes, memory_limit, progress_interval, slow_request, timing,
+    max_learners, max_request_bytes, progress_interval, slow_request, timing,
 };
 pub use members::Member;
 use members::{Founders, founders, returning};

@@ -130,7 +130,7 @@ pub(super) fn copy_rate(values: &Values) -> Result<u64> {
     }
 }
 
-pub(super) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
+pub(crate) fn memory_limit(values: &Values) -> Result<Option<MemoryLimit>> {
     let given = values.get("memory-limit");
     if given.is_empty() {
         return Ok(None);
