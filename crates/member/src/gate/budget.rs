@@ -6,6 +6,7 @@
 //! by a [`Transfer`], so that the client cannot hold it indefinitely.
 
 mod accounts;
+mod large_reads;
 mod link;
 mod message;
 mod pool;
@@ -64,6 +65,7 @@ pub struct Budget {
     /// Events on their way to watchers. Nothing waits for these: watchers fall back to history instead.
     pub(crate) events: Meter,
     pub(crate) event_capacity: usize,
+    pub(crate) large_reads: large_reads::LargeReads,
     accounts: accounts::Accounts,
     refusals: AtomicU64,
     stalls: AtomicU64,
@@ -99,6 +101,7 @@ impl Budget {
             responses: Pool::new(shrink.limit("pool.responses", percent(20), 4 << 20..=64 << 20)),
             events: Meter::default(),
             event_capacity: shrink.limit("pool.events", percent(8), 1 << 20..=8 << 20),
+            large_reads: Default::default(),
             accounts: accounts::Accounts::default(),
             refusals: AtomicU64::new(0),
             stalls: AtomicU64::new(0),

@@ -73,6 +73,28 @@ impl<Found, Request> Looked<Found, Request> {
     }
 }
 
+/// Runs a quick read, unless it is known that there is no memory for its result.
+fn look_at_range(
+    budget: &Budget,
+    range: RangeRequest,
+    read: impl FnOnce(&RangeRequest) -> Result<Option<RangeResponse>, quorate_kv::Error>,
+) -> Result<Looked<RangeResponse, RangeRequest>, quorate_kv::Error> {
+    let is_short = budget.responses.is_full();
+    if is_short
+        && budget
+            .large_reads
+            .size_of(&range)
+            .is_some_and(|bytes| !budget.responses.admits_quick(bytes))
+    {
+        return Ok(Looked::TooLarge(range));
+    }
+    let found = read(&range)?;
+    if let Some(found) = found.as_ref().filter(|_| is_short) {
+        budget.large_reads.record(&range, range_memory(found));
+    }
+    Ok(Looked::new(budget, found, range_memory, range))
+}
+
 fn range_memory(range: &RangeResponse) -> usize {
     range.kvs.iter().map(KeyValue::memory).sum()
 }
@@ -204,13 +226,13 @@ impl Etcd {
             kv.auth()
                 .check_keys(who, Access::Read, &range.key, &range.range_end)?;
             Ok(match on_node {
-                Some(budget) => Looked::new(&budget, kv.quick_range(&range)?, range_memory, range),
+                Some(budget) => look_at_range(&budget, range, |range| kv.quick_range(range))?,
                 None => Looked::View(kv.read_view_for(&range).unwrap_or_else(|| kv.read_view()), range),
             })
         });
         let mut looked = quick.await?;
         if let Looked::View(view, range) = looked {
-            looked = Looked::new(&self.gate.budget, view.quick_range(&range)?, range_memory, range);
+            looked = look_at_range(&self.gate.budget, range, |range| view.quick_range(range))?;
         }
         Ok(match looked {
             Looked::Found(found, memory, range) => {

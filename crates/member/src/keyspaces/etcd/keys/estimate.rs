@@ -31,7 +31,7 @@ pub(super) async fn reserve(
     permit: Permit<'_>,
     command: &Command,
 ) -> Result<Option<Reservation>, Error> {
-    let reads = returned_ranges(command);
+    let (reads, budget) = (returned_ranges(command), gate.budget.clone());
     let size = permit.read(true, Rows::OnDisk, move |kv, who| {
         let (mut bytes, mut rows) = (0, 0);
         let is_permitted = |range: &&RangeRequest| {
@@ -40,13 +40,15 @@ pub(super) async fn reserve(
                 .is_ok()
         };
         // Only the state machine refuses a command.
-        for found in reads
-            .iter()
-            .filter(is_permitted)
-            .filter_map(|range| kv.quick_range(range).ok())
-        {
-            let Some(found) = found else { return Ok(MAX_BYTES) };
-            (bytes, rows) = (bytes + range_memory(&found), rows + found.count);
+        for range in reads.iter().filter(is_permitted) {
+            if let Some(known) = budget.large_reads.size_of(range) {
+                bytes += known;
+            } else if let Ok(found) = kv.quick_range(range) {
+                let Some(found) = found else { return Ok(MAX_BYTES) };
+                let size = range_memory(&found);
+                budget.large_reads.record(range, size);
+                (bytes, rows) = (bytes + size, rows + found.count);
+            }
             if bytes > MAX_BYTES || rows > MAX_ROWS {
                 return Ok(MAX_BYTES);
             }
