@@ -11,7 +11,6 @@ use crate::Handles;
 use crate::cluster::{consistency, members, peer_log, repair};
 use crate::gate::auth;
 use crate::keyspaces::consul::checks;
-use crate::keyspaces::etcd::watch;
 use crate::keyspaces::lag;
 use crate::store::leases;
 use crate::store::peer_requests::{Refusal, Request, encode_response};
@@ -48,7 +47,6 @@ pub(crate) async fn serve(handles: Arc<Handles>, mut requests: mpsc::Receiver<Pe
                 Request::ReadLog { first, last } => {
                     encode_response(peer_log::answer(&handles, first, last).await)
                 }
-                Request::Revision => encode_response(watch::start::answer(&handles.gate).await),
                 Request::AllowLag(allow) => {
                     let lasts = if allow { lag::PERMISSION } else { Duration::ZERO };
                     handles.node().allow_lag(received.from, lasts);

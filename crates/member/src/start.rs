@@ -169,7 +169,6 @@ impl Handles {
         let etcd = etcd::Shared {
             hub,
             permitted: Default::default(),
-            watch_start: Default::default(),
         };
         let handles = Arc::new(Handles::new(
             common,

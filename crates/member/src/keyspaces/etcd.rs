@@ -28,5 +28,4 @@ impl Deref for Etcd {
 pub(crate) struct Shared {
     pub hub: hub::HubClient,
     pub permitted: leases::permitted::Permitted,
-    pub watch_start: watch::start::WatchStart,
 }

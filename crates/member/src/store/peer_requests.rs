@@ -48,8 +48,6 @@ pub(crate) enum Request {
     Checks(Bytes),
     /// Applied entries from the receiver's log. Earlier releases refuse this request.
     ReadLog { first: Index, last: Index },
-    /// The store's revision, from a linearizable read. Earlier releases refuse this request.
-    Revision,
 }
 
 const RENEW: u8 = 1;
@@ -67,7 +65,6 @@ const CHECK_ROOT: u8 = 11;
 const SPACE: u8 = 20;
 const CHECKS: u8 = 22;
 const READ_LOG: u8 = 23;
-const REVISION: u8 = 24;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -84,7 +81,6 @@ impl Request {
             Request::Attributes(member) => tagged(ATTRIBUTES, member),
             Request::Repair(message) => Bytes::from(vec![REPAIR, *message as u8]),
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
-            Request::Revision => Bytes::from_static(&[REVISION]),
             Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
             Request::Question(question) => [&[QUESTION][..], question].concat().into(),
@@ -121,7 +117,6 @@ impl Request {
                 .ok()
                 .map(Request::Attributes),
             BACKUP_POSITION => Some(Request::BackupPosition),
-            REVISION => Some(Request::Revision),
             ALLOW_LAG => bytes.first().map(|allow| Request::AllowLag(*allow != 0)),
             BEHIND => {
                 let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;

@@ -10,7 +10,7 @@ use tonic::Code;
 use crate::auth::{self, token, with};
 use crate::cluster::Three;
 use crate::support::{
-    Cluster, Kv, Maintenance, One, Watch, http, in_time, next, ok, put, refused, watch_on, with_lease,
+    Cluster, Maintenance, One, Watch, http, in_time, next, ok, put, refused, watch_on, with_lease,
 };
 
 /// Blocks the state machine until the returned sender is dropped.
@@ -147,46 +147,6 @@ async fn a_renewal_does_not_pass_the_revocation_of_its_lease_and_the_health_chec
 
     drop(blocked);
     assert!(matches!(renew().await, Ok(Some(renewed)) if renewed.ttl == 0));
-}
-
-#[tokio::test]
-async fn a_lagging_member_serves_a_watch_stream_and_skips_acknowledged_writes() {
-    use pb::watch_request::RequestUnion::{CancelRequest, CreateRequest};
-    let three = Three::start().await;
-    // One of them leads.
-    for at in 0..3 {
-        let mut kv = Kv::new(three.channels[(at + 1) % 3].clone());
-        let blocked = block(&three.servers[at]).await;
-        let revision = ok(kv.put(put("a", "before"))).await.header.unwrap().revision;
-        let from_revision = pb::WatchCreateRequest {
-            key: "b".into(),
-            start_revision: 1,
-            ..Default::default()
-        };
-        let later = [
-            CreateRequest(from_revision),
-            CancelRequest(pb::WatchCancelRequest { watch_id: 1 }),
-        ];
-        let later = later.map(|request| pb::WatchRequest {
-            request_union: Some(request),
-        });
-        let requests = tokio_stream::iter([watch_on("a")].into_iter().chain(later));
-        let mut watch = in_time(ok(Watch::new(three.channels[at].clone()).watch(requests))).await;
-        let first = next(&mut watch).await;
-        assert_eq!(
-            (first.created, first.watch_id, first.header.unwrap().revision),
-            (true, 0, revision)
-        );
-        assert!(next(&mut watch).await.created);
-        assert!(next(&mut watch).await.canceled);
-
-        ok(kv.put(put("a", "after"))).await;
-        drop(blocked);
-        assert_eq!(
-            next(&mut watch).await.events[0].kv.as_ref().unwrap().value,
-            "after"
-        );
-    }
 }
 
 #[tokio::test]

@@ -247,7 +247,9 @@ impl WatchControl {
     pub async fn create_in_batch(&self, request: WatchRequest, revision: &mut Option<i64>) {
         if request.start_revision == 0 && revision.is_none() {
             // Boxed, because the task of an idle stream would keep the space.
-            *revision = Some(Box::pin(self.etcd.state.watch_start.revision(&self.etcd.gate)).await);
+            Box::pin(start::wait(&self.etcd.gate)).await;
+            // 0 stands for this member's own revision.
+            *revision = Some(0);
         }
         let owner = self.etcd.gate.watch_owner(&self.caller.credentials).await;
         self.send(HubRequest::Create(self.id, request, owner, revision.unwrap_or(0)))
