@@ -4,6 +4,7 @@
 mod body;
 mod chunks;
 mod encoder;
+mod lines;
 mod watch;
 mod websocket;
 
@@ -46,10 +47,10 @@ use crate::grpc::unary::nested_too_deep;
 use crate::grpc::{Api, Reply, Shared, slow};
 use crate::time_limit::{self, UntilDeadline};
 use crate::transfer::{self, Admitted, Outgoing, SharedUpload};
-use body::{Lines, MAX_INLINE};
 pub use chunks::ChunkJoiner;
 use chunks::Chunking;
 use encoder::JsonEncoder;
+use lines::{Lines, MAX_INLINE};
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";
@@ -287,7 +288,7 @@ async fn dispatch(
             Err(status) => stream_failed(&status),
         },
         "lease/keepalive" => {
-            match body::first(api.keep_alive(
+            match lines::first(api.keep_alive(
                 messages(body, limit, upload),
                 caller::without_leader_check(caller),
             ))
@@ -295,7 +296,7 @@ async fn dispatch(
             {
                 Ok(responses) => streamed(&api, responses, deadline),
                 // The stream has reported its failure itself.
-                Err(status) => text(http_status(status.code()), JSON, body::only_error(&status)),
+                Err(status) => text(http_status(status.code()), JSON, lines::only_error(&status)),
             }
         }
         "maintenance/snapshot" => match collected::<SnapshotRequest>(&api, body, upload).await {
@@ -306,7 +307,7 @@ async fn dispatch(
             Err(status) => stream_failed(&status),
         },
         "election/observe" => match collected::<LeaderRequest>(&api, body, upload).await {
-            Ok(request) => match body::first(api.observe_leader(request.name, caller.clone())).await {
+            Ok(request) => match lines::first(api.observe_leader(request.name, caller.clone())).await {
                 Ok(responses) => {
                     streamed(&api, responses, deadline).map(|body| chunks::whole_frames(body, chunking))
                 }
@@ -460,11 +461,11 @@ fn with_grpc_header(mut response: Response<Body>) -> Response<Body> {
 }
 
 fn failed(status: &Status) -> Response<Body> {
-    failure(status, body::error(status))
+    failure(status, lines::error(status))
 }
 
 fn stream_failed(status: &Status) -> Response<Body> {
-    failure(status, body::only_error(status))
+    failure(status, lines::only_error(status))
 }
 
 /// An error response. It carries its status, which [`serve`] reports.

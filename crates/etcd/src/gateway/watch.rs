@@ -17,9 +17,9 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};
 use tonic::Status;
 
-use super::body::only_error;
 use super::chunks::Chunking;
 use super::encoder::append_base64;
+use super::lines::only_error;
 use crate::grpc::{Api, FramedResponse};
 use crate::transfer::holding;
 
