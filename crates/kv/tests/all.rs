@@ -3,6 +3,7 @@
 
 mod auth;
 mod bounded;
+mod cache;
 mod checkpoints;
 mod consul;
 mod consul_catalog;

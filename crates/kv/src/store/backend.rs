@@ -162,7 +162,20 @@ impl Backend {
         }
     }
 
-    /// Whether writes wait in memory because the disk is full.
+    /// Keeps further writes in memory until the next [`drain`](Backend::drain), as if the disk were full.
+    pub(crate) fn defer(&self) -> io::Result<()> {
+        self.change(|writer| self.begin_deferral(writer))
+    }
+
+    fn begin_deferral(&self, _writer: &mut Writer) -> io::Result<()> {
+        // The first layer also stands for the unsynced writes that did reach the file. Even if it stays empty,
+        // its sync must separate them from the header that commits them.
+        let (layers, len) = (vec![Layer::default()], self.file.len()?);
+        self.exclusive().get_or_insert(Deferred { layers, len });
+        Ok(())
+    }
+
+    /// Whether writes wait in memory.
     pub(crate) fn is_deferred(&self) -> bool {
         self.shared().is_some()
     }
@@ -257,7 +270,7 @@ impl Backend {
     /// `later` instead.
     fn write_or_defer(
         &self,
-        _writer: &mut Writer,
+        writer: &mut Writer,
         direct: impl FnOnce() -> io::Result<()>,
         later: impl FnOnce(&mut Deferred) -> io::Result<()>,
     ) -> io::Result<()> {
@@ -266,10 +279,7 @@ impl Backend {
                 Err(error) if is_full(&error) => reached!("kv.backend.deferred"),
                 other => return other,
             }
-            // The first layer also stands for the unsynced writes that did reach the file. Even if it stays empty,
-            // its sync must separate them from the header that commits them.
-            let (layers, len) = (vec![Layer::default()], self.file.len()?);
-            *self.exclusive() = Some(Deferred { layers, len });
+            self.begin_deferral(writer)?;
         }
         later(
             self.exclusive()

@@ -7,7 +7,8 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_marks::reached;
 use redb::StorageBackend;
@@ -21,6 +22,13 @@ const MAX_BUFFERED_PAGE: usize = 8 << 10;
 /// The maximum size of a run.
 const RUN_BYTES: usize = 256 << 10;
 
+/// The bytes that redb has read and written since it opened the file.
+#[derive(Debug, Default)]
+pub(crate) struct Traffic {
+    pub(crate) read: AtomicU64,
+    pub(crate) written: AtomicU64,
+}
+
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Buffered<B = Backend> {
@@ -31,6 +39,7 @@ pub(crate) struct Buffered<B = Backend> {
     /// either here or there. The lock is never held during I/O.
     unwritten: Mutex<BTreeMap<u64, Box<[u8]>>>,
     max_bytes: usize,
+    pub(crate) traffic: Arc<Traffic>,
 }
 
 impl<B: StorageBackend> Buffered<B> {
@@ -40,6 +49,7 @@ impl<B: StorageBackend> Buffered<B> {
             writer: Mutex::default(),
             unwritten: Mutex::default(),
             max_bytes,
+            traffic: Arc::default(),
         }
     }
 
@@ -93,6 +103,7 @@ impl<B: StorageBackend> StorageBackend for Buffered<B> {
     }
 
     fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+        self.traffic.read.fetch_add(out.len() as u64, Relaxed);
         if is_header(offset, out.len()) {
             return self.backend.read(offset, out);
         }
@@ -115,6 +126,7 @@ impl<B: StorageBackend> StorageBackend for Buffered<B> {
     }
 
     fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        self.traffic.written.fetch_add(data.len() as u64, Relaxed);
         let writer = lock(&self.writer);
         if is_header(offset, data.len()) || data.len() > MAX_BUFFERED_PAGE {
             return self.write_through(&writer, offset, data);

@@ -15,7 +15,7 @@ use redb::{
 use crate::codec::DecodeError;
 use crate::options::Options;
 use crate::store::backend::Backend;
-use crate::store::buffered::Buffered;
+use crate::store::buffered::{Buffered, Traffic};
 use crate::store::checked::{self, ChecksummedFile};
 use crate::store::first_damage::FirstDamage;
 use crate::store::meta::{self, Flushed, Format};
@@ -50,6 +50,15 @@ pub(crate) struct EmptyFile;
 /// redb's database. Closing it commits once more, which may panic if the file is damaged.
 pub(crate) struct Engine(Option<Database>, FirstDamage);
 
+impl Engine {
+    /// Closes the database, and reports errors. The caller must replace it, or use it no more.
+    pub(super) fn close(&mut self) -> io::Result<()> {
+        let db = self.0.take();
+        self.1
+            .guard(|| db.map_or(Ok(()), Database::close).map_err(engine))
+    }
+}
+
 impl Deref for Engine {
     type Target = Database;
 
@@ -73,6 +82,7 @@ impl Drop for Engine {
 pub(crate) struct File {
     pub(crate) db: Arc<Engine>,
     pub(crate) backend: Backend,
+    pub(super) traffic: Arc<Traffic>,
 }
 
 impl fmt::Debug for File {
@@ -92,8 +102,13 @@ impl File {
     }
 
     fn new(file: ChecksummedFile, cache_bytes: usize) -> io::Result<File> {
-        let backend = Backend::new(file, cache_bytes);
+        File::over(Backend::new(file, cache_bytes), cache_bytes)
+    }
+
+    /// Opens a database on a backend that has no other open one.
+    pub(super) fn over(backend: Backend, cache_bytes: usize) -> io::Result<File> {
         let buffered = Buffered::new(backend.clone(), (cache_bytes / 8).min(MAX_WRITE_BUFFER));
+        let traffic = buffered.traffic.clone();
         let open = || {
             Builder::new()
                 .set_cache_size(cache_bytes)
@@ -102,7 +117,7 @@ impl File {
         };
         let db = backend.damage().guard(open)?;
         let db = Arc::new(Engine(Some(db), backend.damage().clone()));
-        Ok(File { db, backend })
+        Ok(File { db, backend, traffic })
     }
 
     /// Builds a new store and replaces the current file by it. `fill` writes the rows and returns their
@@ -177,7 +192,7 @@ impl File {
     /// Closes a file that was replaced and has no readers. `gradually`: its space comes back bit by bit,
     /// which spares the log's syncs.
     pub(crate) fn close(self, gradually: bool) {
-        let File { db, backend } = self;
+        let File { db, backend, .. } = self;
         // redb writes once more when it closes the file.
         let is_closed = Arc::into_inner(db).map(drop).is_some();
         if is_closed && gradually {

@@ -156,6 +156,8 @@ impl Shared {
 
 /// The work of one job.
 pub(crate) struct Flush {
+    /// The database was [reopened](super::cache), and the writes of that wait in the backend.
+    pub(crate) reopened: bool,
     /// What is on disk before the job.
     pub(crate) view: Arc<View>,
     pub(crate) db: Arc<Engine>,
@@ -202,6 +204,10 @@ impl Flush {
     }
 
     fn try_run(&self, state_on_disk: &mut Option<Flushed>) -> io::Result<()> {
+        if self.reopened {
+            // If the disk is full, the transaction's writes queue behind these.
+            self.backend.drain()?;
+        }
         let mut none = Rewrite::NoRoom;
         let mut guard = self.rewrite.as_deref().map(lock);
         let rewrite = guard.as_deref_mut().unwrap_or(&mut none);

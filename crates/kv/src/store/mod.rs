@@ -5,7 +5,7 @@
 //! | --- | --- |
 //! | rows | their definition in [`row`], [`table`] in memory and its [`chunked_map`], a [`bulk_delete`] or [`cascade`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
 //! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
-//! | the file | [`file`], redb's [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
+//! | the file | [`file`], redb's [`cache`] and [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | the [`first_damage`] in a file, [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the [`pages`] and rows that are still [`readable`] |
 
 pub(crate) mod backend;
@@ -13,6 +13,7 @@ pub(crate) mod backend;
 mod buffered;
 pub(crate) mod build;
 pub(crate) mod bulk_delete;
+mod cache;
 pub(crate) mod cascade;
 pub(crate) mod chain;
 pub(crate) mod checked;
@@ -431,7 +432,9 @@ impl Store {
         self.views.end_unused();
         reached!("kv.view.open_across_flush", self.views.are_in_use());
         self.running = true;
+        let reopened = !retry && self.release_cache()?;
         let flush = Flush {
+            reopened,
             view: self.view.clone(),
             db: self.file.db.clone(),
             backend: self.file.backend.clone(),

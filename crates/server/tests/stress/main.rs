@@ -26,6 +26,7 @@ const REQUIRED: &[&str] = &[
     "kv.backend.early_sync",
     "kv.buffer.full",
     "kv.buffer.read",
+    "kv.cache.released",
     "kv.view.closed_during_job",
     "kv.view.open_across_flush",
     "kv.view.open_across_restore",

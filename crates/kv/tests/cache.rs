@@ -1,0 +1,117 @@
+//! The store releases a cache that holds mostly history, by reopening its database before a flush.
+
+use std::io::ErrorKind;
+
+use quorate_base::StateMachine;
+use quorate_kv::*;
+use quorate_testkit::disk::{Fault, MemDisk};
+
+use crate::support::{all_keys, apply, assert_intact, jobs, put};
+
+fn options() -> Options {
+    Options {
+        cache_bytes: 256 << 10,
+        slack_bytes: 1 << 20,
+        ..Options::default()
+    }
+}
+
+fn write(kv: &mut Kv, keys: usize, bytes: usize) {
+    for key in 0..keys {
+        apply(kv, &Command::Put(put(format!("{key:04}"), vec![7; bytes]))).unwrap();
+    }
+}
+
+/// A store whose next flush releases the cache.
+fn filled() -> (MemDisk, Kv) {
+    let disk = MemDisk::default();
+    let mut kv = Kv::open(disk.shared(), options()).unwrap();
+    for _ in 0..2 {
+        write(&mut kv, 40, 3500);
+        jobs(&mut kv, true);
+    }
+    write(&mut kv, 1, 10);
+    (disk, kv)
+}
+
+/// Flushes, and returns whether the database was reopened first.
+fn flush_reopens(disk: &MemDisk, kv: &mut Kv) -> bool {
+    disk.take_reads();
+    let calls = disk.calls();
+    let job = kv.job(true).unwrap();
+    assert_eq!(disk.calls(), calls, "only the job writes and syncs");
+    let reopened = !disk.take_reads().is_empty();
+    job().unwrap();
+    jobs(kv, true);
+    reopened
+}
+
+#[test]
+fn written_pages_leave_the_cache_and_read_pages_stay() {
+    let disk = MemDisk::default();
+    let mut kv = Kv::open(disk.shared(), Options::default()).unwrap();
+    for is_released in [true, false] {
+        write(&mut kv, 150, 60_000);
+        jobs(&mut kv, true);
+        write(&mut kv, 1, 10);
+        assert_eq!(flush_reopens(&disk, &mut kv), is_released);
+        disk.take_reads();
+        assert_eq!(kv.range(&all_keys()).unwrap().count, 150);
+        assert_eq!(disk.take_reads().iter().sum::<usize>() > 8 << 20, is_released);
+    }
+}
+
+#[test]
+fn a_reader_of_any_age_postpones_the_release() {
+    let (disk, mut kv) = filled();
+    let view = kv.read_view();
+    for _ in 0..2 {
+        assert!(!flush_reopens(&disk, &mut kv));
+        write(&mut kv, 1, 10);
+    }
+    drop(view);
+    assert!(flush_reopens(&disk, &mut kv));
+}
+
+#[test]
+fn reads_and_scrubs_work_before_the_job_runs() {
+    let (_, mut kv) = filled();
+    let job = kv.job(true).unwrap();
+    assert_eq!(kv.hash(), filled().1.hash());
+    assert_intact(&kv);
+    job().unwrap();
+}
+
+#[test]
+fn the_release_survives_a_crash_or_a_full_disk_at_any_call() {
+    let recovered = |disk: &MemDisk, seed| {
+        let disk = disk.after_random_crash(seed);
+        Kv::open_verified(disk.shared(), options()).unwrap().hash()
+    };
+    let (disk, mut kv) = filled();
+    let (before, calls) = (recovered(&disk, 0), disk.calls());
+    assert!(flush_reopens(&disk, &mut kv));
+    let (after, calls) = (kv.hash(), disk.calls() - calls);
+    for call in 0..calls {
+        for is_full in [false, true] {
+            let (disk, mut kv) = filled();
+            if is_full {
+                disk.full_after(Some(call + 1));
+            } else {
+                disk.fail_at(call, Fault::Nothing(ErrorKind::Other));
+            }
+            let result = kv.job(true).unwrap()();
+            for seed in 0..4 {
+                let hash = recovered(&disk, 4 * call + seed);
+                assert!(hash == before || hash == after, "call {call}");
+            }
+            if is_full {
+                result.unwrap();
+                assert_intact(&kv);
+                disk.full_after(None);
+                (0..3).for_each(|_| jobs(&mut kv, true));
+                assert_eq!(recovered(&disk, call), after, "call {call}");
+            }
+        }
+    }
+}
