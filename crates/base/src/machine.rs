@@ -180,6 +180,19 @@ pub trait StateMachine: Send + 'static {
     /// this machine continues.
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>>;
 
+    /// Like [`snapshot`](StateMachine::snapshot), for a member of the same cluster. It is not kept, so it may use any
+    /// format of the current [level](StateMachine::level).
+    #[doc(hidden)]
+    fn snapshot_for_peer(&self) -> io::Result<Box<dyn SnapshotReader>> {
+        self.snapshot()
+    }
+
+    /// Takes the bulk of incoming snapshots, which then need not be staged. The driver may ask once, at the start.
+    #[doc(hidden)]
+    fn snapshot_sink(&self) -> Option<Box<dyn SnapshotSink>> {
+        None
+    }
+
     /// Replaces the whole state by a snapshot taken at `at`, durably. After a crash this may be called again
     /// with the same snapshot, and must then end in the same state. That also happens after an error that says that
     /// the disk is full; nothing else is called in between.
@@ -239,4 +252,29 @@ fn fnv1a(snapshot: &mut dyn SnapshotReader) -> io::Result<u64> {
 pub trait SnapshotReader: Send {
     /// The next piece, at most `max` bytes long. It is empty at the end.
     fn read_chunk(&mut self, max: usize) -> io::Result<Bytes>;
+}
+
+/// Writes the first chunks of a snapshot where the state machine needs them, without changing its state. In place of
+/// these chunks, [`restore`](StateMachine::restore) and [`rebuild`](StateMachine::rebuild) read the last checkpoint.
+///
+/// A full disk or [`Damage`](crate::Damage) ends the transfer. Any other error ends the node.
+#[doc(hidden)]
+pub trait SnapshotSink: Send {
+    /// Takes the next chunk, or returns false. The rest of that snapshot is then staged.
+    fn write(&mut self, chunk: &[u8]) -> io::Result<bool>;
+
+    /// Makes the chunks durable, and returns a checkpoint.
+    fn sync(&mut self) -> io::Result<Vec<u8>>;
+
+    /// Continues at a checkpoint after a restart. Later chunks may be written again. After any error, the transfer starts over.
+    fn resume(&mut self, checkpoint: &[u8]) -> io::Result<()>;
+
+    /// Deletes what this or an earlier process has received and not restored. The next chunk begins a snapshot.
+    fn discard(&mut self) -> io::Result<()>;
+}
+
+impl std::fmt::Debug for dyn SnapshotSink {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("SnapshotSink")
+    }
 }

@@ -8,6 +8,7 @@ mod checkpoints;
 mod consul;
 mod consul_catalog;
 mod consul_codec;
+mod copies;
 mod counts;
 mod crash;
 mod damage;

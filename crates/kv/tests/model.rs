@@ -226,7 +226,8 @@ impl World {
 
     /// Sends a snapshot to another node while this one goes on. The test then continues with the other node.
     fn snapshot(&mut self, chunk: usize) {
-        let mut reader = self.kv.snapshot().unwrap();
+        self.kv.level(6 + chunk as u32 % 2);
+        let mut reader = self.kv.snapshot_for_peer().unwrap();
         let (at, hash) = (self.kv.applied(), self.kv.hash().unwrap());
         self.command(&Command::Put(support::put("late", "")));
         self.finish();

@@ -117,7 +117,16 @@ pub(crate) fn open_stored(
 
 /// `defaults` with the settings of the application.
 pub(crate) fn node_config(config: &Config, tuning: Tuning, defaults: NodeConfig) -> NodeConfig {
-    let defaults = shrunk(tuning.shrink, defaults);
+    // The window holds what is sent during a round trip with two syncs, which takes about 8 ms.
+    let window = (tuning.snapshot_rate.unwrap_or(0) / 128).min(16 << 20) as usize / defaults.chunk_bytes;
+    let chunk_window = window.max(defaults.chunk_window);
+    let defaults = shrunk(
+        tuning.shrink,
+        NodeConfig {
+            chunk_window,
+            ..defaults
+        },
+    );
     let kept = tuning
         .retention
         .unwrap_or((defaults.keep_entries, defaults.keep_bytes));

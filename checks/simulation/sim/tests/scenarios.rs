@@ -7,6 +7,7 @@ mod leadership;
 mod leases;
 mod log_damage;
 mod membership;
+mod page_copies;
 mod partial_connectivity;
 mod staged_snapshots;
 mod stalled_disks;

@@ -229,7 +229,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Consistency, "corrupt-check-time", Duration, "24h", "Interval at which the leader compares the members' data. Each check reads all keys. 0 disables it."),
     as_etcd(Section::Consistency, "scrub-interval", Duration, "24h", "Time within which a background scrub verifies every block of the log and the store. 0 disables it."),
     as_etcd(Section::Consistency, "store-repair-limit", Uint, "3", "Maximum number of times per hour that this member rebuilds a damaged store from its peers; it exits at the next. 0 disables the repair."),
-    as_etcd(Section::Consistency, "store-copy-rate", Text, "256MiB", "Maximum bytes per second with which this member sends its store to new or damaged members, and with which it scrubs; at least 1MiB."),
+    as_etcd(Section::Consistency, "store-copy-rate", Text, "1GiB", "Maximum bytes per second with which this member sends its store to new or damaged members, and with which it scrubs; at least 1MiB."),
     as_etcd(Section::Consistency, "compact-hash-check-time", Duration, "1m0s", "Interval at which the leader looks for a new compaction to verify, if CompactHashCheck is enabled."),
     as_etcd(Section::Consistency, "experimental-corrupt-check-time", Duration, "0s", "Former name of --corrupt-check-time."),
     as_etcd(Section::Consistency, "experimental-compact-hash-check-time", Duration, "1m0s", "Former name of --compact-hash-check-time."),

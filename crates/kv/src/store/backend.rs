@@ -105,6 +105,11 @@ impl Backend {
         }
     }
 
+    /// The file, to read from. It lacks the writes that [wait in memory](Backend::is_deferred).
+    pub(crate) fn file(&self) -> Arc<ChecksummedFile> {
+        self.file.clone()
+    }
+
     /// The first damage found in the file.
     pub(crate) fn damage(&self) -> &FirstDamage {
         self.file.damage()

@@ -142,6 +142,10 @@ impl ChecksummedFile {
         }
     }
 
+    pub(crate) fn generation(&self) -> u64 {
+        self.generation
+    }
+
     /// The first damage found.
     pub(crate) fn damage(&self) -> &FirstDamage {
         &self.damage

@@ -101,6 +101,12 @@ impl File {
         File::new(ChecksummedFile::open(FILE, file)?, options.cache_bytes)
     }
 
+    /// Opens an unfinished store that has a commit.
+    pub(crate) fn open_unfinished(disk: &dyn Disk, name: &str, options: &Options) -> io::Result<File> {
+        let file = ChecksummedFile::open(name, disk.open(name, false)?)?;
+        File::new(file, options.cache_bytes.min(BUILD_CACHE_BYTES))
+    }
+
     fn new(file: ChecksummedFile, cache_bytes: usize) -> io::Result<File> {
         File::over(Backend::new(file, cache_bytes), cache_bytes)
     }
@@ -169,12 +175,23 @@ impl File {
         flushed: &Flushed,
         reserve: Option<&Reserve>,
     ) -> io::Result<()> {
+        self.put_in_place_from(NEW_FILE, disk, flushed, reserve)
+    }
+
+    /// The same for an unfinished store of this name.
+    pub(crate) fn put_in_place_from(
+        self,
+        name: &str,
+        disk: &dyn Disk,
+        flushed: &Flushed,
+        reserve: Option<&Reserve>,
+    ) -> io::Result<()> {
         commit(begin(&self.db)?, flushed)?;
         self.ensure_written(reserve)?;
         drop(self);
         // If the rename or the sync fails, nobody knows which file has the name. So the process must not go
         // on with the old one, and even "disk full" becomes an error that ends it.
-        let placed = disk.rename(NEW_FILE, FILE).and_then(|()| disk.sync_dir());
+        let placed = disk.rename(name, FILE).and_then(|()| disk.sync_dir());
         placed.map_err(|error| io::Error::other(format!("cannot replace {FILE}: {error}")))
     }
 

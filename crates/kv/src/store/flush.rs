@@ -19,6 +19,7 @@ use crate::store::file::{Engine, File, begin, commit, engine};
 use crate::store::first_damage::panic_text;
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
+use crate::store::pin::Pins;
 use crate::store::reserve::Reserve;
 use crate::store::rewrite::{self, CopyTxn, Rewrite, SharedRewrite};
 use crate::store::scrub::{ScrubPosition, Scrubber};
@@ -76,13 +77,14 @@ pub(crate) struct Shared {
     outcome: Mutex<Option<Outcome>>,
     /// The state after a transaction that completed in memory only and waits for disk space.
     waiting: Mutex<Option<Flushed>>,
-    /// Held while a job writes to the file, and while a scrub reads it. It is taken before `replaced`. It has the
+    /// Held while a job writes to the file, and while a commit is pinned. It is taken before `replaced`. It has the
     /// state of the last durable commit, which is unknown after a job has failed.
     writing: Mutex<Option<Flushed>>,
     /// A snapshot has replaced the store that the job works on, or the store was closed.
     replaced: Mutex<bool>,
     /// How many changes compactions have removed, or kept from being written.
     compacted: AtomicU64,
+    pub(super) pins: Pins,
 }
 
 /// How a job ended.
@@ -181,6 +183,7 @@ impl Flush {
     /// Runs the job. A full disk is no error. Any other failure is final.
     pub(crate) fn run(self) -> io::Result<()> {
         let mut on_disk = self.shared.writing();
+        Pins::serve(&self.shared, on_disk.as_ref());
         let result = catch_unwind(AssertUnwindSafe(|| self.try_run(&mut on_disk)));
         let result = result.unwrap_or_else(|panic| {
             let bug = || io::Error::other(format!("a flush panicked: {}", panic_text(&*panic)));
@@ -197,8 +200,13 @@ impl Flush {
         let (disk, shared) = (self.disk.inner(), self.shared.clone());
         let replaced = self.shared.replaced();
         let on_disk = on_disk.filter(|_| !*replaced)?;
-        let scrubbed =
-            Scrubber { disk, shared }.verify(&on_disk, None, &ScrubPosition::default(), &mut |_| false);
+        let scrubbed = Scrubber { disk, shared }.verify(
+            &on_disk,
+            None,
+            &ScrubPosition::default(),
+            &mut |_| false,
+            &mut |_| {},
+        );
         let Damage { bytes, why, .. } = scrubbed.err()?.downcast().ok()?;
         Some(damage_error(self.backend.damage().record_at(bytes, why)))
     }

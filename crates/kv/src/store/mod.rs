@@ -4,7 +4,7 @@
 //! | | |
 //! | --- | --- |
 //! | rows | their definition in [`row`], [`table`] in memory and its [`chunked_map`], a [`bulk_delete`] or [`cascade`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
-//! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] and its rows on the [`wire`] |
+//! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] with its rows on the [`wire`] or its [`pin`] of a commit |
 //! | the file | [`file`], redb's [`cache`] and [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | the [`first_damage`] in a file, [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the [`pages`] and rows that are still [`readable`] |
 
@@ -29,6 +29,7 @@ pub(crate) mod meta;
 mod old_views;
 pub(crate) mod pages;
 pub(crate) mod pieces;
+mod pin;
 mod placeholder;
 pub(crate) mod readable;
 pub(crate) mod rebuild;
@@ -49,6 +50,7 @@ pub(crate) mod writer;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use quorate_base::disk::is_full;
 use quorate_base::{Disk, Index, Job};
 use quorate_marks::reached;
 
@@ -62,7 +64,7 @@ use old_views::OldViews;
 use reserve::{MAX_PAGE_RATIO, Reserve};
 use rewrite::{AutoRewrite, Requests, Rewrite, SharedRewrite};
 use scrub::{ScrubPosition, Scrubber};
-use snapshot::Stream;
+use snapshot::{Incoming, Sender, Stream};
 use table::Table;
 use view::{Layers, View};
 use write_errors::RecordingDisk;
@@ -171,6 +173,7 @@ impl Store {
         let (file, flushed, full) = open_file(&disk, &options, &reserve)?;
         let view = Arc::new(View::new(&file, &flushed)?);
         let shared = Arc::new(Shared::new(&flushed, full));
+        shared.pins.follow(&file, &view);
         let was_damaged = damage_marker::exists(&disk)?;
         let mut store = Store {
             disk,
@@ -216,9 +219,30 @@ impl Store {
     /// Replaces the whole store by one that `fill` writes. Readers keep the old file. A job still running
     /// finishes with it too, and changes nothing here.
     pub(crate) fn replace(&mut self, fill: impl FnOnce(&File) -> io::Result<Flushed>) -> io::Result<()> {
+        self.replace_file(|disk, options| File::create(disk, options, fill))
+    }
+
+    /// Like [`replace`](Store::replace), by a snapshot.
+    pub(crate) fn restore(&mut self, snapshot: Incoming<'_>) -> io::Result<()> {
+        if snapshot.generation == Some(self.file.backend.file().generation()) {
+            // The call is repeated, and the file must not be opened twice.
+            return Ok(());
+        }
+        self.replace_file(|disk, options| {
+            let expendable = snapshot.expendable;
+            let installed = snapshot.install(disk, options, || Ok(()));
+            if let Some(name) = expendable.filter(|_| installed.as_ref().is_err_and(is_full)) {
+                // The log may need the space until the next attempt.
+                remove_if_there(disk, name)?;
+            }
+            installed
+        })
+    }
+
+    fn replace_file(&mut self, create: impl FnOnce(&dyn Disk, &Options) -> io::Result<()>) -> io::Result<()> {
         {
             let mut replaced = self.shared.replaced();
-            File::create(&self.disk, &self.options, fill)?;
+            create(&self.disk, &self.options)?;
             *replaced = true;
         }
         let (disk, requests) = (self.disk.clone(), self.requests.clone());
@@ -300,6 +324,12 @@ impl Store {
         };
         let tables = (self.active.clone(), self.frozen.clone());
         Stream::new(tables, self.view.clone(), &state)
+    }
+
+    /// The same by pages. See [`Sender::new`].
+    pub(crate) fn snapshot_by_pages(&self, meta: &Meta, on_fallback: fn(&io::Error)) -> Sender {
+        let pin = self.shared.pins.request(&self.file);
+        Sender::new(pin, self.snapshot(meta), self.shared.clone(), on_fallback)
     }
 
     /// The active table, to write to. If a reader still holds it, this makes a copy that shares the rows.
@@ -561,7 +591,9 @@ impl Store {
         }
         let view = View::new(&self.file, &flushed)?;
         view.inherit_counts(&self.view, self.frozen.as_ref().map(|frozen| &*frozen.table));
-        self.view = Arc::new(view);
+        let view = Arc::new(view);
+        self.shared.pins.follow(&self.file, &view);
+        self.view = view;
         self.to_free = self.frozen.take();
         self.flushed = flushed;
         self.update_auto_rewrite()

@@ -1,13 +1,16 @@
-//! Reads the last commit of a store's file without redb, for scrubs and salvages. All knowledge of redb's file format
+//! Reads the last commit of a store's file without redb, for scrubs, salvages and copies. All knowledge of redb's file format
 //! (version 3, as its design document describes it) is in this module.
 //!
 //! redb trusts its pages: it panics on a malformed one, and takes the rows of a misplaced one as they are. This
 //! verifies each page that it reads, reports a bad one as damage, and can continue after it. The file must not change
-//! meanwhile.
+//! meanwhile, unless the commit is [pinned](crate::store::pin).
 
+mod audit;
 mod free_space;
+mod list;
 mod node;
 mod orphans;
+pub(crate) mod scan;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -23,12 +26,16 @@ use crate::store::checked::{ChecksummedFile, damage_error};
 use crate::store::file::FILE;
 use crate::store::layout::{BLOCK, place};
 use crate::store::row::Definition;
+pub(crate) use audit::Audit;
 use free_space::FreeSpace;
+pub(crate) use list::PageList;
 use node::{Link, Node, Widths, number};
 pub(crate) use orphans::RowAddress;
 
 const FORMAT_VERSION: u8 = 3;
-const HEADER_BYTES: usize = 320;
+pub(crate) const HEADER_BYTES: usize = 320;
+/// A page has at most two to this power of blocks.
+pub(crate) const MAX_ORDER: u8 = 20;
 /// Look-ups keep about this many bytes of pages.
 const CACHE_BYTES: usize = 4 << 20;
 
@@ -43,7 +50,7 @@ pub(crate) enum Checks {
 
 /// See the module.
 pub(crate) struct Pages {
-    file: ChecksummedFile,
+    file: Arc<ChecksummedFile>,
     checks: Checks,
     /// The length of the file, of a region's header, and of a whole region.
     blocks: u64,
@@ -57,6 +64,17 @@ pub(crate) struct Pages {
     bytes_read: Cell<u64>,
     /// Pages by their numbers, and their total size.
     cache: RefCell<(BTreeMap<u64, Node>, usize)>,
+    /// While this is set, it gets each page that is read.
+    preamble: RefCell<Option<Preamble>>,
+}
+
+/// What a commit has besides the pages of its tables.
+pub(crate) struct Preamble {
+    /// The length of the file.
+    pub(crate) blocks: u64,
+    pub(crate) header: [u8; HEADER_BYTES],
+    /// The blocks and used bytes of redb's own pages, including the list of tables.
+    pub(crate) pages: Vec<(Range<u64>, Bytes)>,
 }
 
 /// Tables by their names.
@@ -91,6 +109,7 @@ impl Tree {
 }
 
 /// A page, and the range of the keys in and below it.
+#[derive(Clone)]
 struct Subtree {
     link: Link,
     after: Option<Bytes>,
@@ -129,7 +148,22 @@ impl Subtree {
 impl Pages {
     /// Reads the headers and the list of tables.
     pub(crate) fn open(file: Arc<dyn DiskFile>, checks: Checks) -> io::Result<Pages> {
-        let file = ChecksummedFile::open(FILE, file)?;
+        Pages::of(Arc::new(ChecksummedFile::open(FILE, file)?), checks)
+    }
+
+    /// The same for a file that is open.
+    pub(crate) fn of(file: Arc<ChecksummedFile>, checks: Checks) -> io::Result<Pages> {
+        Pages::load(file, checks).inspect(|pages| drop(pages.preamble.take()))
+    }
+
+    /// Opens a file with [`Checks::All`], and returns what that has read.
+    pub(crate) fn with_preamble(file: Arc<ChecksummedFile>) -> io::Result<(Pages, Preamble)> {
+        let pages = Pages::load(file, Checks::All)?;
+        let preamble = pages.preamble.take().expect("it was just read");
+        Ok((pages, preamble))
+    }
+
+    fn load(file: Arc<ChecksummedFile>, checks: Checks) -> io::Result<Pages> {
         let mut header = [0; HEADER_BYTES];
         file.read_at(0, &mut header)?;
         let field = |at, len| number(&header, at, len).expect("it is within the header");
@@ -140,8 +174,9 @@ impl Pages {
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
         }
         let root = |flag, at| Link::of_root(&header, slot + at).filter(|_| header[slot + flag] != 0u8);
+        let blocks = file.len()? / BLOCK;
         let mut pages = Pages {
-            blocks: file.len()? / BLOCK,
+            blocks,
             file,
             checks,
             region_header: field(16, 4),
@@ -151,6 +186,11 @@ impl Pages {
             free: FreeSpace::default(),
             bytes_read: Cell::new(0),
             cache: RefCell::default(),
+            preamble: RefCell::new(Some(Preamble {
+                blocks,
+                header,
+                pages: Vec::new(),
+            })),
         };
         if checks == Checks::All {
             pages.free = FreeSpace::read(&pages)?;
@@ -188,6 +228,15 @@ impl Pages {
             widths: [None; 2],
             ..tree
         }
+    }
+
+    fn roots(&self) -> impl Iterator<Item = Subtree> {
+        self.tables.values().filter_map(Tree::whole)
+    }
+
+    /// See [`ChecksummedFile`].
+    pub(crate) fn generation(&self) -> u64 {
+        self.file.generation()
     }
 
     /// Whether the file has this table.
@@ -267,18 +316,24 @@ impl Pages {
         1 + region * self.region_blocks + self.region_header
     }
 
-    fn read_blocks(&self, blocks: &Range<u64>) -> io::Result<Bytes> {
+    pub(crate) fn read_blocks(&self, blocks: &Range<u64>) -> io::Result<Bytes> {
         let mut bytes = vec![0; ((blocks.end - blocks.start) * BLOCK) as usize];
         self.bytes_read.update(|read| read + bytes.len() as u64);
         self.file.read_at(blocks.start * BLOCK, &mut bytes)?;
         Ok(bytes.into())
     }
 
-    fn read(&self, subtree: &Subtree, widths: Widths) -> io::Result<Node> {
-        let blocks = self.blocks_of(subtree.link.page);
-        if blocks.end > self.blocks {
+    /// The blocks of a page within the file.
+    fn locate(&self, link: Link) -> io::Result<Range<u64>> {
+        let blocks = self.blocks_of(link.page);
+        if blocks.end > self.blocks || blocks.end - blocks.start > 1 << MAX_ORDER {
             return Err(self.inconsistent("a page lies beyond the end of the file"));
         }
+        Ok(blocks)
+    }
+
+    fn read(&self, subtree: &Subtree, widths: Widths) -> io::Result<Node> {
+        let blocks = self.locate(subtree.link)?;
         let bytes = self.read_blocks(&blocks)?;
         // Keys of a fixed width are numbers that do not sort like their bytes. There, the checksums rule out a cycle.
         let is_ordered = widths[0].is_none();
@@ -294,10 +349,19 @@ impl Pages {
                 "the page is not the one that its parent expects"
             }
             Some(_) if self.free.overlaps(blocks.clone()) => "the page is in use, but counts as free",
-            Some(node) => return Ok(node),
+            Some(node) => {
+                if let Some(preamble) = &mut *self.preamble.borrow_mut() {
+                    preamble.pages.push((blocks, node.used()));
+                }
+                return Ok(node);
+            }
         };
+        Err(self.damaged(&blocks, why))
+    }
+
+    fn damaged(&self, blocks: &Range<u64>, why: &str) -> io::Error {
         let bytes = place(blocks.start)..place(blocks.end - 1) + BLOCK;
-        Err(damage_error(self.file.damage().record_at(bytes, why)))
+        damage_error(self.file.damage().record_at(bytes, why))
     }
 }
 

@@ -8,9 +8,9 @@ use quorate_base::{DamageKind, Disk};
 
 use crate::options::Options;
 use crate::store::checked::is_damage;
-use crate::store::file::{EmptyFile, FILE, File, remove_if_there};
-use crate::store::meta::Flushed;
+use crate::store::file::{EmptyFile, FILE, remove_if_there};
 use crate::store::placeholder::MemoryDisk;
+use crate::store::snapshot::Incoming;
 use crate::store::write_errors::RecordingDisk;
 use crate::store::{Store, damage_marker};
 
@@ -43,28 +43,28 @@ impl Store {
         Store::open(Arc::new(MemoryDisk::default()), options)
     }
 
-    /// Closes this store, and opens a new one on `disk` that `fill` writes. After an error this is a placeholder,
+    /// Closes this store, and opens a new one on `disk` from a snapshot. After an error this is a placeholder,
     /// and the call may be repeated.
     pub(crate) fn rebuild(
         &mut self,
         disk: Arc<dyn Disk>,
         options: Options,
-        fill: impl FnOnce(&File) -> io::Result<Flushed>,
+        snapshot: Incoming<'_>,
     ) -> io::Result<()> {
         // The new file has no free space, so requests to rewrite the old one are done.
         self.requests.begin();
         self.requests.end(false);
         *self = Store::placeholder()?;
         let disk = RecordingDisk::new(disk);
-        let file = File::begin(&disk, &options, None)?;
-        let flushed = fill(&file)?;
-        // If there is a copy, it is the original, and `store` comes from an earlier attempt.
-        let files = disk.list()?;
-        if files.iter().any(|name| name == FILE) && !files.iter().any(|name| name == COPY) {
-            disk.rename(FILE, COPY)?;
-            disk.sync_dir()?;
-        }
-        file.put_in_place(&disk, &flushed, None)?;
+        snapshot.install(&disk, &options, || {
+            // If there is a copy, it is the original, and `store` comes from an earlier attempt.
+            let files = disk.list()?;
+            if files.iter().any(|name| name == FILE) && !files.iter().any(|name| name == COPY) {
+                disk.rename(FILE, COPY)?;
+                disk.sync_dir()?;
+            }
+            Ok(())
+        })?;
         damage_marker::remove(&disk)?;
         *self = Store::open(disk.inner(), options)?;
         disk.check()

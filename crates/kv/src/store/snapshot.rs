@@ -5,6 +5,16 @@
 //! the [rows](crate::store::wire) in order. Tag 255 ends the stream: its key is the number of rows, its value
 //! the CRC32C of everything before. The receiver builds a new store, and uses it only if the stream is
 //! complete and its checksum right.
+//!
+//! Once an upgrade is finalized, members send each other pages instead: see [`sender`], [`receiver`] and [`tail`].
+
+mod install;
+mod receiver;
+mod record;
+mod sender;
+mod tail;
+#[cfg(test)]
+mod tests;
 
 use std::io::{self, Read};
 use std::ops::Bound;
@@ -23,6 +33,12 @@ use crate::store::row::{Attached, Changes, Leases, Row};
 use crate::store::table::Table;
 use crate::store::view::{Layers, View};
 use crate::store::wire;
+pub(crate) use install::Incoming;
+pub(crate) use receiver::Receiver;
+pub(crate) use sender::Sender;
+
+/// From this feature level on, every member can receive pages.
+pub(crate) const PAGES_LEVEL: u32 = 7;
 
 const MAGIC: &[u8] = b"QKVS\x01";
 const STATE: u8 = 0;
@@ -87,6 +103,8 @@ enum Next {
     Events(Option<<Changes as Row>::Key>),
     Leases(Option<<Leases as Row>::Key>),
     Attached(Option<<Attached as Row>::Key>),
+    /// The changes of a [`tail`], which has no further tables.
+    Tail(<Changes as Row>::Key),
     Trailer,
     Done,
 }
@@ -152,6 +170,9 @@ impl Stream {
                 None => Next::Trailer,
                 more => Next::Attached(more),
             },
+            Next::Tail(from) => self
+                .rows::<Changes>(wire::EVENTS, Some(from), wire::put_event)?
+                .map_or(Next::Trailer, Next::Tail),
             Next::Trailer => {
                 self.output.trailer();
                 Next::Done
@@ -174,59 +195,69 @@ impl SnapshotReader for Stream {
 }
 
 /// Builds a store from a stream. Returns the state that it holds.
-pub(crate) fn receive(
-    file: &File,
-    options: &Options,
-    at: LogId,
-    source: &mut dyn Read,
-) -> io::Result<Flushed> {
-    let mut input = Input {
-        source: io::BufReader::with_capacity(STEP, source),
-        crc: 0,
-        key: Vec::new(),
-        value: Vec::new(),
-    };
-    let mut magic = [0; MAGIC.len()];
-    input.fill(&mut magic)?;
-    if magic != MAGIC {
-        return Err(invalid("not a snapshot, or an unsupported format version"));
-    }
-    if input.record()? != STATE {
-        return Err(invalid("the state record is missing"));
-    }
-    let state = Flushed::decode(&input.value, &[Format::Snapshot]).map_err(undecodable)?;
-    if state.meta.applied != at {
-        return Err(invalid(&format!(
-            "taken at entry {}, expected entry {at}",
-            state.meta.applied
-        )));
-    }
+fn receive(file: &File, options: &Options, at: LogId, source: &mut dyn Read) -> io::Result<Flushed> {
+    let (mut input, state) = Input::open(source, at)?;
     let mut builder = Builder::new(file, options)?;
-    let mut rows = 0u64;
-    loop {
-        let crc = input.crc;
-        match input.record()? {
-            tag @ wire::CURRENT..=wire::ATTACHED => builder.add_row(tag, &input.key, &input.value)?,
-            END if input.key == rows.to_be_bytes() && input.value == crc.to_be_bytes() => {
-                return builder.finish(state);
-            }
-            END => return Err(invalid("checksum mismatch")),
-            other => return Err(invalid(&format!("unknown record {other}"))),
+    while let Some(tag) = input.row()? {
+        match tag {
+            wire::CURRENT..=wire::ATTACHED => builder.add_row(tag, &input.key, &input.value)?,
+            _ => return Err(invalid(&format!("unknown record {tag}"))),
         }
-        rows += 1;
     }
+    builder.finish(state)
 }
 
 /// The received stream, with the checksum of what was read.
 struct Input<R> {
-    source: R,
+    source: io::BufReader<R>,
     crc: u32,
+    rows: u64,
     /// The fields of the last record.
     key: Vec<u8>,
     value: Vec<u8>,
 }
 
 impl<R: Read> Input<R> {
+    /// Reads up to the first row, and returns the state.
+    fn open(source: R, at: LogId) -> io::Result<(Input<R>, Flushed)> {
+        let mut input = Input {
+            source: io::BufReader::with_capacity(STEP, source),
+            crc: 0,
+            rows: 0,
+            key: Vec::new(),
+            value: Vec::new(),
+        };
+        let mut magic = [0; MAGIC.len()];
+        input.fill(&mut magic)?;
+        if magic != MAGIC {
+            return Err(invalid("not a snapshot, or an unsupported format version"));
+        }
+        if input.record()? != STATE {
+            return Err(invalid("the state record is missing"));
+        }
+        let state = Flushed::decode(&input.value, &[Format::Snapshot]).map_err(undecodable)?;
+        if state.meta.applied != at {
+            return Err(invalid(&format!(
+                "taken at entry {}, expected entry {at}",
+                state.meta.applied
+            )));
+        }
+        Ok((input, state))
+    }
+
+    /// Reads the next row, and returns its tag. `None` at the end of an intact stream.
+    fn row(&mut self) -> io::Result<Option<u8>> {
+        let crc = self.crc;
+        match self.record()? {
+            END if self.key == self.rows.to_be_bytes() && self.value == crc.to_be_bytes() => Ok(None),
+            END => Err(invalid("checksum mismatch")),
+            tag => {
+                self.rows += 1;
+                Ok(Some(tag))
+            }
+        }
+    }
+
     fn fill(&mut self, out: &mut [u8]) -> io::Result<()> {
         self.source.read_exact(out)?;
         self.crc = crc32c::crc32c_append(self.crc, out);

@@ -18,7 +18,12 @@ const INTERVAL: Duration = Duration::from_secs(2);
 /// A shortage names this many items.
 const LARGEST: usize = 4;
 /// The files that a repair writes. The space that they already take counts toward its need.
-const PARTIAL: [&str; 3] = ["incoming-snapshot", "store.fetched", "store.new"];
+const PARTIAL: [&str; 4] = [
+    "incoming-snapshot",
+    "store.fetched",
+    "store.incoming",
+    "store.new",
+];
 /// The name under which the log's segments are added up.
 const LOG: &str = "the log";
 

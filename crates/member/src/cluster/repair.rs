@@ -48,7 +48,7 @@ impl Default for RepairOptions {
         RepairOptions {
             store_limit: 3,
             scrub_interval: Some(Duration::from_secs(24 * 3600)),
-            copy_rate: 256 << 20,
+            copy_rate: 1 << 30,
         }
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use quorate_base::machine::Overflow;
+use quorate_base::machine::{Overflow, SnapshotSink};
 use quorate_base::{
     Damage, DamageKind, Digest, Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine,
 };
@@ -265,6 +265,17 @@ impl StateMachine for KvMachine {
 
     fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>> {
         self.kv.read().snapshot()
+    }
+
+    fn snapshot_for_peer(&self) -> io::Result<Box<dyn SnapshotReader>> {
+        let kv = self.kv.read();
+        kv.snapshot_by_pages(
+            |reason| tracing::info!(%reason, "sending the store by rows, which is slower than by pages"),
+        )
+    }
+
+    fn snapshot_sink(&self) -> Option<Box<dyn SnapshotSink>> {
+        self.kv.read().snapshot_sink()
     }
 
     fn restore(&mut self, at: LogId, source: &mut dyn io::Read) -> io::Result<()> {

@@ -8,17 +8,19 @@
 //! | --- | --- |
 //! | header | `QUORSTG1`; length of what follows (u32); what transfer this is, as the node describes it; CRC32C of all that (u32) |
 //! | a piece | its length, not 0 (u32); CRC32C of the snapshot up to its end (u32); CRC32C over the header's checksum and these two (u32); its bytes |
+//! | a checkpoint | as a piece, with the top bit of its length set. Its bytes are the length of the snapshot so far (u64), the checkpoint of the [sink](SnapshotSink), and their CRC32C, starting from the header's (u32). |
 //! | the end | as a piece of length 0 |
 //!
 //! The third number ties a piece to this file's header, so that old data of an earlier transfer on the medium
 //! is not taken for a piece of this one. After a crash, everything before the first damaged piece is what the
-//! sender sent.
+//! sender sent. Checkpoints come before all pieces, and each stands for all that the sink had taken by then.
 
 use std::io::{self, ErrorKind, IoSlice, Read};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::disk::is_full;
+use quorate_base::machine::SnapshotSink;
 use quorate_base::{Damage, DamageKind, Disk, DiskFile, LogId};
 use quorate_marks::reached;
 
@@ -31,6 +33,8 @@ pub const STAGING: &str = "incoming-snapshot";
 const MAGIC: &[u8; 8] = b"QUORSTG1";
 /// Bytes before the content of each piece.
 const PIECE_HEAD: u64 = 12;
+/// Marks a checkpoint in the length of a piece.
+const CHECKPOINT: u32 = 1 << 31;
 /// The longest description of a transfer. It names one configuration.
 const MAX_ABOUT: u32 = 16 << 20;
 /// One [`StageOp::Check`] reads about this much, since the log waits for it.
@@ -44,6 +48,9 @@ pub struct Staging {
     open: Option<Open>,
     /// The file that an earlier run left, as far as it was checked.
     found: Option<Found>,
+    sink: Option<Box<dyn SnapshotSink>>,
+    /// Why the sink has ended the last transfer, unless the disk was full.
+    rejection: Option<io::Error>,
 }
 
 #[derive(Debug)]
@@ -52,6 +59,8 @@ struct Open {
     end: End,
     /// The directory was synced, so the file's name is durable.
     dir_synced: bool,
+    /// The sink has taken pieces since the last checkpoint.
+    needs_checkpoint: bool,
 }
 
 #[derive(Debug)]
@@ -74,6 +83,10 @@ struct End {
     /// Bytes of the snapshot before that offset, and their checksum.
     len: u64,
     crc: u32,
+    /// The bytes of these that the sink has.
+    sunk: u64,
+    /// The last checkpoint that was read.
+    checkpoint: Vec<u8>,
 }
 
 /// What precedes the content of a piece.
@@ -84,6 +97,14 @@ struct PieceHead {
 }
 
 impl PieceHead {
+    fn content_len(self) -> u64 {
+        u64::from(self.len & !CHECKPOINT)
+    }
+
+    fn is_checkpoint(self) -> bool {
+        self.len & CHECKPOINT != 0
+    }
+
     fn encode(self, salt: u32) -> [u8; PIECE_HEAD as usize] {
         let mut bytes = [0; PIECE_HEAD as usize];
         bytes[..4].copy_from_slice(&self.len.to_le_bytes());
@@ -104,6 +125,19 @@ impl PieceHead {
 }
 
 impl End {
+    /// The position after the header.
+    fn new(file: Arc<dyn DiskFile>, salt: u32, at: u64) -> End {
+        End {
+            file,
+            salt,
+            at,
+            len: 0,
+            crc: 0,
+            sunk: 0,
+            checkpoint: Vec::new(),
+        }
+    }
+
     /// The next piece, if it is intact. An empty one ends the snapshot.
     fn next(&self, size: u64) -> io::Result<Option<(PieceHead, Vec<u8>)>> {
         if size.saturating_sub(self.at) < PIECE_HEAD {
@@ -116,32 +150,73 @@ impl End {
             reached!("node.staging.bad_piece_head");
             return Ok(None);
         };
-        if u64::from(head.len) > size - self.at - PIECE_HEAD {
+        if head.content_len() > size - self.at - PIECE_HEAD {
             reached!("node.staging.cut_piece");
             return Ok(None);
         }
-        let mut piece = vec![0; head.len as usize];
+        let mut piece = vec![0; head.content_len() as usize];
         self.file.read_at(self.at + PIECE_HEAD, &mut piece)?;
-        let right = crc32c::crc32c_append(self.crc, &piece) == head.crc;
+        let right = if head.is_checkpoint() {
+            piece.split_last_chunk().is_some_and(|(content, crc)| {
+                content.len() >= 8 && crc32c::crc32c_append(self.salt, content).to_le_bytes() == *crc
+            })
+        } else {
+            crc32c::crc32c_append(self.crc, &piece) == head.crc
+        };
         reached!("node.staging.bad_piece", !right);
         Ok(right.then_some((head, piece)))
     }
 
     /// Moves past a piece.
-    fn advance(&mut self, head: PieceHead) {
-        self.at += PIECE_HEAD + u64::from(head.len);
-        self.len += u64::from(head.len);
+    fn advance(&mut self, head: PieceHead, piece: &[u8]) {
+        self.at += PIECE_HEAD + head.content_len();
         self.crc = head.crc;
+        if let Some((len, rest)) = piece.split_first_chunk().filter(|_| head.is_checkpoint()) {
+            self.len = u64::from_le_bytes(*len);
+            (self.sunk, self.checkpoint) = (self.len, rest[..rest.len() - 4].to_vec());
+        } else {
+            self.len += head.content_len();
+        }
     }
 
-    fn put(&mut self, crc: u32, bytes: &[u8]) -> io::Result<()> {
-        let len = u32::try_from(bytes.len())
-            .map_err(|_| invalid("a snapshot chunk exceeds the maximum frame size"))?;
+    /// `kind` is 0 or [`CHECKPOINT`].
+    fn put(&mut self, kind: u32, crc: u32, bytes: &[u8]) -> io::Result<()> {
+        let len = u32::try_from(bytes.len()).ok().filter(|len| *len < CHECKPOINT);
+        let len = len.ok_or_else(|| invalid("a snapshot chunk exceeds the maximum frame size"))? | kind;
         let head = PieceHead { len, crc };
         let encoded = head.encode(self.salt);
         self.file
             .write_vectored_at(self.at, &[IoSlice::new(&encoded), IoSlice::new(bytes)])?;
-        self.advance(head);
+        self.advance(head, bytes);
+        Ok(())
+    }
+}
+
+impl Open {
+    /// Gives a piece to the sink, or else appends it. An empty one is the end.
+    fn put(&mut self, sink: &mut Option<Box<dyn SnapshotSink>>, crc: u32, bytes: &[u8]) -> io::Result<()> {
+        if let Some(sink) = sink
+            && self.end.sunk == self.end.len
+            && !bytes.is_empty()
+            && sink.write(bytes)?
+        {
+            self.end.len += bytes.len() as u64;
+            (self.end.sunk, self.end.crc, self.needs_checkpoint) = (self.end.len, crc, true);
+            return Ok(());
+        }
+        self.checkpoint(sink)?;
+        self.end.put(0, crc, bytes)
+    }
+
+    /// A checkpoint is written after the sink's sync, so whatever checkpoint a restart finds is true.
+    fn checkpoint(&mut self, sink: &mut Option<Box<dyn SnapshotSink>>) -> io::Result<()> {
+        if let Some(sink) = sink
+            && std::mem::take(&mut self.needs_checkpoint)
+        {
+            let mut bytes = [&self.end.len.to_le_bytes()[..], &sink.sync()?].concat();
+            bytes.extend(crc32c::crc32c_append(self.end.salt, &bytes).to_le_bytes());
+            self.end.put(CHECKPOINT, self.end.crc, &bytes)?;
+        }
         Ok(())
     }
 }
@@ -153,7 +228,21 @@ impl Staging {
             disk,
             open: None,
             found: None,
+            sink: None,
+            rejection: None,
         }
+    }
+
+    /// Stages only what the state machine's sink does not take.
+    #[doc(hidden)]
+    pub fn with_sink(self, sink: Option<Box<dyn SnapshotSink>>) -> Staging {
+        Staging { sink, ..self }
+    }
+
+    /// The cause of the last [`Event::StageFailed`], unless that was a full disk.
+    #[doc(hidden)]
+    pub fn take_rejection(&mut self) -> Option<io::Error> {
+        self.rejection.take()
     }
 
     /// Carries out one operation. If the disk is full, the transfer fails and its space is freed.
@@ -163,8 +252,11 @@ impl Staging {
     pub fn carry_out(&mut self, op: StageOp) -> io::Result<Option<Event>> {
         let stream = op.stream();
         match (self.try_carry_out(op), stream) {
-            (Err(error), Some(stream)) if is_full(&error) => {
-                reached!("node.staging.disk_full");
+            (Err(error), Some(stream))
+                if is_full(&error) || self.sink.is_some() && Damage::of(&error).is_some() =>
+            {
+                reached!("node.staging.disk_full", is_full(&error));
+                self.rejection = Some(error).filter(|error| !is_full(error));
                 if let Some(open) = self.open.take() {
                     // The node discards the file next, but on a full disk a removal may need space too. This
                     // frees some. If there is not even enough for this, the node can still go on.
@@ -190,33 +282,42 @@ impl Staging {
                 crc,
                 bytes,
             } => {
-                if let Some(open) = self.current(stream) {
+                if let Some(open) = current(&mut self.open, stream) {
                     assert_eq!(offset, open.end.len, "a piece is staged where the file ends");
-                    open.end.put(crc, &bytes)?;
+                    open.put(&mut self.sink, crc, &bytes)?;
                 }
                 Ok(None)
             }
-            StageOp::Sync { stream } => self.sync(stream, false),
+            StageOp::Sync { stream } => {
+                if let Some(open) = current(&mut self.open, stream) {
+                    open.checkpoint(&mut self.sink)?;
+                }
+                self.sync(stream, false)
+            }
             StageOp::Finish { stream } => {
-                if let Some(open) = self.current(stream) {
-                    open.end.put(open.end.crc, &[])?;
+                if let Some(open) = current(&mut self.open, stream) {
+                    open.put(&mut self.sink, open.end.crc, &[])?;
                 }
                 self.sync(stream, true)
             }
             StageOp::Discard => {
                 (self.open, self.found) = (None, None);
-                discard(&*self.disk).map(|()| None)
+                self.discard().map(|()| None)
             }
         }
     }
 
-    /// The open file, if it belongs to this transfer. Operations of a failed transfer may still arrive.
-    fn current(&mut self, stream: StreamId) -> Option<&mut Open> {
-        self.open.as_mut().filter(|open| open.stream == stream)
+    /// The checkpoints go first. Otherwise a crash could leave them with what the sink has of another transfer.
+    fn discard(&mut self) -> io::Result<()> {
+        discard(&*self.disk)?;
+        self.sink.as_mut().map_or(Ok(()), |sink| sink.discard())
     }
 
     fn begin(&mut self, stream: StreamId, about: &[u8]) -> io::Result<()> {
         (self.open, self.found) = (None, None);
+        if self.sink.is_some() {
+            self.discard()?;
+        }
         let file = self.disk.open(STAGING, true)?;
         let mut header = MAGIC.to_vec();
         let len = u32::try_from(about.len())
@@ -227,17 +328,12 @@ impl Staging {
         header.extend_from_slice(about);
         let salt = crc32c::crc32c(&header);
         header.extend_from_slice(&salt.to_le_bytes());
-        let end = End {
-            file,
-            salt,
-            at: header.len() as u64,
-            len: 0,
-            crc: 0,
-        };
+        let end = End::new(file, salt, header.len() as u64);
         let open = self.open.insert(Open {
             stream,
             end,
             dir_synced: false,
+            needs_checkpoint: false,
         });
         open.end.file.set_len(0)?;
         open.end.file.write_at(0, &header)
@@ -251,13 +347,14 @@ impl Staging {
             stream,
             end,
             dir_synced: true,
+            needs_checkpoint: false,
         });
         Ok(())
     }
 
     fn sync(&mut self, stream: StreamId, finished: bool) -> io::Result<Option<Event>> {
         let disk = self.disk.clone();
-        let Some(open) = self.current(stream) else {
+        let Some(open) = current(&mut self.open, stream) else {
             reached!("node.staging.of_former_stream");
             return Ok(None);
         };
@@ -297,7 +394,7 @@ impl Staging {
         let mut end = false;
         while !end && found.end.at < stop {
             match found.end.next(found.size) {
-                Ok(Some((head, _))) if head.len > 0 => found.end.advance(head),
+                Ok(Some((head, piece))) if head.len > 0 => found.end.advance(head, &piece),
                 Ok(found) => {
                     reached!("node.staging.complete_already", found.is_some());
                     end = true;
@@ -308,7 +405,9 @@ impl Staging {
                 }
             }
         }
-        if !found.rewrite()? {
+        let resume = |sink: &mut Box<dyn SnapshotSink>| sink.resume(&found.end.checkpoint).is_ok();
+        let is_lost = end && found.end.sunk > 0 && !self.sink.as_mut().is_some_and(resume);
+        if is_lost || !found.rewrite()? {
             reached!("node.staging.not_renewable");
             self.found = None;
             return Ok(Event::StageChecked {
@@ -352,6 +451,11 @@ impl Found {
     }
 }
 
+/// The open file, if it belongs to this transfer. Operations of a failed transfer may still arrive.
+fn current(open: &mut Option<Open>, stream: StreamId) -> Option<&mut Open> {
+    open.as_mut().filter(|open| open.stream == stream)
+}
+
 /// Opens the staging file, if there is one with an intact header.
 fn find(disk: &dyn Disk) -> io::Result<Option<Found>> {
     let file = match disk.open(STAGING, false) {
@@ -360,14 +464,7 @@ fn find(disk: &dyn Disk) -> io::Result<Option<Found>> {
     };
     let size = file.len()?;
     Ok(header(&file, size).unwrap_or(None).map(|(about, salt, at)| {
-        let (len, crc) = (0, 0);
-        let end = End {
-            file,
-            salt,
-            at,
-            len,
-            crc,
-        };
+        let end = End::new(file, salt, at);
         let rewritten = 0;
         Found {
             about,
@@ -441,7 +538,8 @@ fn discard(disk: &dyn Disk) -> io::Result<()> {
     }
 }
 
-/// Reads the staged snapshot and checks it. Whoever reads to the end has read what was sent.
+/// Reads the staged snapshot and checks it. Whoever reads to the end has read what was sent, with the
+/// last checkpoint in place of what a sink has taken.
 #[derive(Debug)]
 pub struct StagingReader {
     end: End,
@@ -460,14 +558,7 @@ impl StagingReader {
         let file = disk.open(STAGING, false)?;
         let size = file.len()?;
         let (_, salt, at) = header(&file, size)?.ok_or_else(|| invalid("the header is corrupt"))?;
-        let (len, crc) = (0, 0);
-        let end = End {
-            file,
-            salt,
-            at,
-            len,
-            crc,
-        };
+        let end = End::new(file, salt, at);
         Ok(StagingReader {
             end,
             size,
@@ -485,13 +576,16 @@ impl Read for StagingReader {
                 return Ok(count);
             }
             let at = self.end.at;
-            let (head, piece) = self
+            let (head, mut piece) = self
                 .end
                 .next(self.size)?
                 .ok_or_else(|| invalid(&format!("corrupt or truncated at byte {at}")))?;
-            self.end.advance(head);
+            self.end.advance(head, &piece);
             self.done = head.len == 0;
-            self.piece = io::Cursor::new(piece);
+            if !head.is_checkpoint() {
+                piece.splice(..0, std::mem::take(&mut self.end.checkpoint));
+                self.piece = io::Cursor::new(piece);
+            }
         }
     }
 }

@@ -91,7 +91,7 @@ fn roles(name: &str) -> &'static [Role] {
         "store.fetched" => &[Server, RestoreLeftover],
         "store.fetched.part" => &[RestoreLeftover],
         "store.corrupt" | "store.suspect" | "joining" => &[Server],
-        "store.displaced" | "store.spare" => &[Server],
+        "store.displaced" | "store.spare" | "store.incoming" => &[Server],
 
         // The server's records, and the certificates that it generates for itself, as etcd does.
         "events" | "repair-history" => &[Server, OutlivesId],

@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::{Backoff, Disk, GroupId, Index};
+use quorate_base::{Backoff, GroupId, Index};
 use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::{GroupOp, Record, Wal};
 use tokio::sync::{Notify, oneshot};
@@ -198,7 +198,7 @@ impl DiskThread {
     /// Starts the thread. It holds `lock` until it ends. The receiver then resolves.
     pub(crate) fn spawn(
         wal: Wal,
-        disk: Arc<dyn Disk>,
+        staging: Staging,
         lock: Option<Arc<DirLock>>,
         metrics: Arc<Metrics>,
         reports: Reports,
@@ -210,7 +210,7 @@ impl DiskThread {
         let repairs = Arc::new(Published::default());
         let mut worker = Worker {
             wal,
-            staging: Staging::new(disk),
+            staging,
             metrics,
             space: Space::Ok,
             retry: RETRY,

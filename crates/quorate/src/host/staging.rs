@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use quorate_base::Disk;
 use quorate_base::disk::is_full;
+use quorate_base::machine::SnapshotSink;
 use quorate_node::event::{Event, StageOp};
 use quorate_node::staging::StagingReader;
 use tokio::time::Instant;
@@ -54,15 +55,20 @@ impl Staging {
         Staging(quorate_node::Staging::new(disk))
     }
 
+    pub(crate) fn with_sink(self, sink: Option<Box<dyn SnapshotSink>>) -> Staging {
+        Staging(self.0.with_sink(sink))
+    }
+
     /// Carries out one operation. A full disk ends the transfer, and the event tells the node. Any other
     /// error is final.
     pub(crate) fn carry_out(&mut self, op: StageOp) -> Result<Option<Event>, String> {
         let resumes = matches!(op, StageOp::Resume { .. });
         let event = self.0.carry_out(op).map_err(|error| error.to_string())?;
         match &event {
-            Some(Event::StageFailed { .. }) => {
-                tracing::error!("cannot stage a snapshot from the leader: the disk is full");
-            }
+            Some(Event::StageFailed { .. }) => match self.0.take_rejection() {
+                Some(error) => tracing::error!(%error, "rejecting a snapshot"),
+                None => tracing::error!("cannot stage a snapshot from the leader: the disk is full"),
+            },
             _ if resumes => {
                 tracing::info!("resuming a snapshot transfer that the restart interrupted")
             }

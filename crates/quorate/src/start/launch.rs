@@ -28,6 +28,7 @@ use crate::group::inbox::Done;
 use crate::host::disk_thread::{DiskThread, HostLog};
 use crate::host::flusher::Flusher;
 use crate::host::peer::{KnownPeersFile, Links, Network, Runtimes, Setup};
+use crate::host::staging::Staging;
 use crate::host::work::{Report, Reports, panic_text};
 use crate::opened::Opened;
 use crate::recover::retire::Retirement;
@@ -251,7 +252,7 @@ impl Site {
         let spawned = |what| StartError::io(format!("start the {what} thread"));
         let (log, log_gone) = DiskThread::spawn(
             opened.wal,
-            disk.clone(),
+            Staging::new(disk.clone()).with_sink(opened.machine.snapshot_sink()),
             lock.clone(),
             shared.metrics.clone(),
             reports,

@@ -24,7 +24,12 @@ use crate::Excuse;
 use crate::marker::{self, Markers};
 
 /// Files that only carry a copy from another member, and may be abandoned.
-const IN_TRANSIT: [&str; 3] = ["incoming-snapshot", "store.fetched", "store.new"];
+const IN_TRANSIT: [&str; 4] = [
+    "incoming-snapshot",
+    "store.fetched",
+    "store.incoming",
+    "store.new",
+];
 /// The states that the linearizability search may try.
 const SEARCH_LIMIT: usize = 100_000;
 

@@ -291,7 +291,8 @@ impl Member {
         let request = self.history.request(batch);
         match below(12) {
             0..4 => return Some((batch, Held::View(kv.read_view().into()))),
-            4 => return Some((batch, Held::Stream(kv.snapshot().unwrap(), Vec::new()))),
+            4 if one_in(2) => return Some((batch, Held::Stream(kv.snapshot().unwrap(), Vec::new()))),
+            4 => return Some((batch, Held::Stream(kv.snapshot_for_peer().unwrap(), Vec::new()))),
             5 => return Some((batch, Held::Digest(kv.digest().unwrap()))),
             6 => self.history.check_events(&kv),
             7 | 8 => drop(self.history.check_range(batch, &request, kv.range(&request))),
@@ -421,9 +422,11 @@ pub fn jobs() {
 
 fn run_with(shape: Shape, options: Options) {
     let disk = Arc::new(ScheduledDisk::default());
+    let mut kv = Kv::open(disk.clone(), options).unwrap();
+    kv.level(u32::MAX);
     let member = Member {
         history: History::generate(&shape),
-        kv: SharedKv::new(Kv::open(disk.clone(), options).unwrap()),
+        kv: SharedKv::new(kv),
         disk: disk.clone(),
         shape,
         pace: pick(&[20_000, 50_000, 100_000]),

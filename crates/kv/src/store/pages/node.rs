@@ -99,6 +99,11 @@ impl Node {
         self.bytes.len()
     }
 
+    /// The page without the rest, which may hold deleted rows.
+    pub(super) fn used(&self) -> Bytes {
+        self.bytes.slice(..self.offsets[self.offsets.len() - 1])
+    }
+
     /// redb's checksum, which covers the used bytes.
     pub(super) fn checksum(&self) -> u128 {
         XxHash3_128::oneshot(&self.bytes[..self.offsets[self.offsets.len() - 1]])

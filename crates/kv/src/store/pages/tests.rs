@@ -66,6 +66,43 @@ fn it_finds_the_rows_that_redb_wrote_and_accounts_for_every_block() {
     }
 }
 
+/// Lists and audits the pages of the tables.
+fn listed(pages: &Pages) -> io::Result<Vec<Range<u64>>> {
+    let (mut list, mut audit) = (PageList::new(pages)?, Audit::default());
+    while !list.extend(pages, 7)? {}
+    for blocks in list.from(0) {
+        audit.add(pages, &blocks, pages.read_blocks(&blocks)?)?;
+    }
+    audit.finish(pages).map(|()| list.from(0).collect())
+}
+
+#[test]
+fn a_copy_has_exactly_the_blocks_that_redb_has_allocated() {
+    for (seed, writes) in [(1, 0), (2, 3), (3, 40), (4, 300), (5, 1500)] {
+        let file = ChecksummedFile::open(FILE, example(seed, writes).0).unwrap();
+        let (pages, preamble) = Pages::with_preamble(Arc::new(file)).unwrap();
+        let own = preamble.pages.into_iter().map(|(blocks, _)| blocks);
+        let mut copied = Vec::from_iter(own.chain(listed(&pages).unwrap()).flatten());
+        copied.sort_unstable();
+        let allocated = (1..pages.blocks).filter(|block| !pages.free.overlaps(*block..block + 1));
+        assert_eq!(copied, Vec::from_iter(allocated), "seed {seed}");
+    }
+}
+
+#[test]
+fn an_audit_refuses_a_page_that_overlaps_another_or_counts_as_free() {
+    let pages = Pages::open(example(1, 50).0, Checks::All).unwrap();
+    let blocks = listed(&pages).unwrap().remove(0);
+    let (bytes, mut audit) = (pages.read_blocks(&blocks).unwrap(), Audit::default());
+    audit.add(&pages, &blocks, bytes.clone()).unwrap();
+    let free = (blocks.end..)
+        .find(|block| pages.free.overlaps(*block..block + 1))
+        .unwrap();
+    for blocks in [blocks, free..free + 1] {
+        audit.add(&pages, &blocks, bytes.clone()).unwrap_err();
+    }
+}
+
 #[test]
 fn an_intact_page_that_counts_as_free_is_damage() {
     let (file, _) = example(1, 50);
@@ -136,6 +173,9 @@ proptest! {
         for pages in [Checks::Structure, Checks::All].into_iter().flat_map(|checks| Pages::open(file.clone(), checks)) {
             prop_assert!(pages.rows(TABLE, &[]).flatten().is_sorted_by(|a, b| a.0 < b.0));
             rows.keys().for_each(|key| drop(pages.get(TABLE, key)));
+            if listed(&pages).is_ok() && pages.checks == Checks::All {
+                prop_assert!(pages.rows(TABLE, &[]).all(|row| row.is_ok()));
+            }
         }
     }
 }

@@ -1,7 +1,7 @@
 //! A file that is read from the disk and not from the operating system's cache, where that is possible.
 //!
 //! Each such read waits for the disk, and redb reads a page at a time. But most pages follow each other in the file,
-//! so this reads ahead, and further the longer that proves useful. The file must not change meanwhile.
+//! so this reads ahead, and further the longer that proves useful. The bytes that are asked for must not change meanwhile.
 
 use std::io;
 use std::sync::{Arc, Mutex};

@@ -79,8 +79,7 @@ pub(crate) enum HubRequest {
         claim: Claim,
         reply: oneshot::Sender<StreamId>,
     },
-    /// Without a start revision, the watcher begins after this revision or the hub's, whichever is later.
-    Create(StreamId, WatchRequest, WatchOwner, i64),
+    Create(StreamId, WatchRequest, WatchOwner),
     Cancel(StreamId, i64),
     Progress(StreamId),
     /// The stream has sent its span, or the part before this compacted revision.
@@ -283,8 +282,8 @@ impl HubTask {
                     self.close(id);
                 }
             }
-            HubRequest::Create(stream, request, owner, after) if self.streams.contains_key(&stream) => {
-                self.create(stream, request, owner, after)
+            HubRequest::Create(stream, request, owner) if self.streams.contains_key(&stream) => {
+                self.create(stream, request, owner)
             }
             HubRequest::Cancel(stream, id) if self.streams.contains_key(&stream) => {
                 self.hub.cancel(stream, id)
@@ -310,7 +309,7 @@ impl HubTask {
     }
 
     /// Creates a watcher if its owner may read the keys.
-    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner, after: i64) {
+    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner) {
         self.check_owners();
         let auth = self.auth.borrow().clone();
         let key = match request.key.is_empty() {
@@ -326,7 +325,7 @@ impl HubTask {
                 if let Some(open) = self.streams.get_mut(&stream) {
                     open.owner = owner.map(|owner| owner.user);
                 }
-                self.hub.create_after(stream, request, after);
+                self.hub.create(stream, request);
             }
             // etcd refuses such a revision first.
             Err(_) if request.start_revision < 0 => self.hub.create(stream, request),

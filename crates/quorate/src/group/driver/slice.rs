@@ -144,7 +144,7 @@ impl<S: StateMachine> Slice<S> {
             }
         }
         for (stream, needs_digest) in self.input.opens.drain(..) {
-            let opened = self.machine.snapshot().and_then(|reader| {
+            let opened = self.machine.snapshot_for_peer().and_then(|reader| {
                 let digest = needs_digest.then(|| self.machine.digest()).transpose()?;
                 Ok((self.machine.applied(), reader, digest))
             });

@@ -25,8 +25,15 @@ fn an_exhausted_reserve_is_reported_before_the_write_that_exhausted_it() {
     let (sender, received) = mpsc::channel();
     let reports: Reports = Arc::new(move |report| drop(sender.send(report)));
     let executor = Executor::start().unwrap();
-    let (thread, gone) =
-        DiskThread::spawn(wal, disk, None, Arc::default(), reports, executor.spawner()).unwrap();
+    let (thread, gone) = DiskThread::spawn(
+        wal,
+        Staging::new(disk),
+        None,
+        Arc::default(),
+        reports,
+        executor.spawner(),
+    )
+    .unwrap();
 
     let mut reported = Space::Ok;
     for id in 1.. {
