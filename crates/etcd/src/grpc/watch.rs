@@ -182,12 +182,12 @@ where
         bytes += size(&next);
         batch.push(next);
     }
-    let mut revision = None;
+    let mut has_caught_up = false;
     for request in batch {
         match request?.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
                 control
-                    .create_in_batch(convert::watch(create), &mut revision)
+                    .create_in_batch(convert::watch(create), &mut has_caught_up)
                     .await;
             }
             Some(RequestUnion::CancelRequest(cancel)) => control.cancel(cancel.watch_id).await,

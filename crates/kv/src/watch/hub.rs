@@ -170,14 +170,7 @@ impl Hub {
     }
 
     /// Creates a watcher. The answer, created or refused, is queued on the stream.
-    pub fn create(&mut self, stream: StreamId, request: WatchRequest) {
-        self.create_after(stream, request, 0);
-    }
-
-    /// Like [`create`](Hub::create). Without a start revision, the watcher begins after `revision` even if that is
-    /// not published yet.
-    #[doc(hidden)]
-    pub fn create_after(&mut self, stream: StreamId, mut request: WatchRequest, revision: i64) {
+    pub fn create(&mut self, stream: StreamId, mut request: WatchRequest) {
         let key = self.next_id;
         let Some(to) = self.streams.get_mut(&stream) else {
             return;
@@ -204,11 +197,10 @@ impl Hub {
         to.ids.insert(id, key);
         self.next_id += 1;
 
-        let (now, next) = if request.start_revision > 0 {
-            (self.revision, request.start_revision)
+        let next = if request.start_revision > 0 {
+            request.start_revision
         } else {
-            let now = self.revision.max(revision);
-            (now, now + 1)
+            self.revision + 1
         };
         let synced = next > self.revision;
         let group = self.groups.join(filter);
@@ -232,9 +224,7 @@ impl Hub {
         } else {
             self.add_unsynced(next, key);
         }
-        self.answer(stream, id, |response| {
-            (response.created, response.revision) = (true, now)
-        });
+        self.answer(stream, id, |response| response.created = true);
         self.cancel_compacted();
     }
 

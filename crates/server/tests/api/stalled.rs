@@ -10,7 +10,7 @@ use tonic::Code;
 use crate::auth::{self, token, with};
 use crate::cluster::Three;
 use crate::support::{
-    Cluster, Maintenance, One, Watch, http, in_time, next, ok, put, refused, watch_on, with_lease,
+    Cluster, Kv, Maintenance, One, Watch, http, in_time, next, ok, put, refused, watch_on, with_lease,
 };
 
 /// Blocks the state machine until the returned sender is dropped.
@@ -150,10 +150,26 @@ async fn a_renewal_does_not_pass_the_revocation_of_its_lease_and_the_health_chec
 }
 
 #[tokio::test]
-async fn a_watcher_is_created_although_no_member_can_read() {
+async fn a_watcher_skips_acknowledged_writes_however_long_its_member_lags() {
     let three = Three::start().await;
-    let _blocked = futures_util::future::join_all(three.servers.iter().map(block)).await;
-    let mut client = Watch::new(three.channels[0].clone());
-    let mut watch = in_time(ok(client.watch(tokio_stream::iter([watch_on("a")])))).await;
+    let lagging = (0..3)
+        .find(|at| !std::ptr::eq(&three.servers[*at], three.leading()))
+        .unwrap();
+    let mut kv = Kv::new(three.channels[(lagging + 1) % 3].clone());
+    let blocked = block(&three.servers[lagging]).await;
+    ok(kv.put(put("a", "before"))).await;
+    let mut client = Watch::new(three.channels[lagging].clone());
+    let (mut watch, ()) = tokio::join!(ok(client.watch(tokio_stream::iter([watch_on("a")]))), async {
+        // This outlasts the request timeout of the watch.
+        for _ in 0..2 {
+            three.servers[lagging].node().read(|_| ()).await.unwrap_err();
+        }
+        drop(blocked);
+    });
     assert!(next(&mut watch).await.created);
+    ok(kv.put(put("a", "after"))).await;
+    assert_eq!(
+        next(&mut watch).await.events[0].kv.as_ref().unwrap().value,
+        "after"
+    );
 }

@@ -238,22 +238,20 @@ impl WatchControl {
     /// Creates a watcher. If this member knows a leader, a watcher without a start revision begins after every write that
     /// was acknowledged before the call.
     pub async fn create(&self, request: WatchRequest) {
-        self.create_in_batch(request, &mut None).await;
+        self.create_in_batch(request, &mut false).await;
     }
 
-    /// Like [`create`](WatchControl::create), for requests that have all arrived before the first call. They share the
-    /// cluster's `revision`, which begins as `None`.
+    /// Like [`create`](WatchControl::create), for requests that have all arrived before the first call. They share
+    /// `has_caught_up`, which begins as false.
     #[doc(hidden)]
-    pub async fn create_in_batch(&self, request: WatchRequest, revision: &mut Option<i64>) {
-        if request.start_revision == 0 && revision.is_none() {
+    pub async fn create_in_batch(&self, request: WatchRequest, has_caught_up: &mut bool) {
+        if request.start_revision == 0 && !*has_caught_up {
             // Boxed, because the task of an idle stream would keep the space.
             Box::pin(start::wait(&self.etcd.gate)).await;
-            // 0 stands for this member's own revision.
-            *revision = Some(0);
+            *has_caught_up = true;
         }
         let owner = self.etcd.gate.watch_owner(&self.caller.credentials).await;
-        self.send(HubRequest::Create(self.id, request, owner, revision.unwrap_or(0)))
-            .await;
+        self.send(HubRequest::Create(self.id, request, owner)).await;
     }
 
     /// Cancels a watcher.

@@ -4,27 +4,23 @@
 use std::time::Duration;
 
 use quorate::Reason;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use crate::Error;
 use crate::gate::Gate;
 use crate::gate::caller::ANONYMOUS;
-use crate::store::Store;
 
 /// The pause before a failed attempt is repeated.
 const RETRY: Duration = Duration::from_millis(50);
 
-/// Catches up, for at most the request timeout, because the stream's later requests wait too.
-pub(super) async fn wait(gate: &Gate) {
-    if let Ok(permit) = gate.admit_local(&ANONYMOUS).await {
-        let _ = timeout(gate.member.config.timeout, catch_up(gate, permit.store())).await;
-    }
-}
-
 /// Waits until this member has applied every acknowledged write, knows no leader, or has to end its streams.
-async fn catch_up(gate: &Gate, store: &Store) {
+/// It needs no timeout: a member that does not catch up has no new events to deliver either.
+pub(super) async fn wait(gate: &Gate) {
+    let Ok(permit) = gate.admit_local(&ANONYMOUS).await else {
+        return;
+    };
     while gate.member.leader().is_some() && gate.refusal().is_none() {
-        match store.sync_if_led().await {
+        match permit.store().sync_if_led().await {
             Ok(false) | Err(Error::NotExecuted(Reason::Busy | Reason::LinkDown | Reason::Timeout)) => {
                 sleep(RETRY).await
             }
