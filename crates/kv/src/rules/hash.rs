@@ -1,10 +1,15 @@
 //! Hashes of the logical state. All nodes that applied the same entries have the same hashes, however they
 //! flushed, compacted or restored. Hashing reads everything, so it is for audits and tests.
 
+mod sums;
+
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 
+use crc32c::crc32c_append;
+
+use crate::codec::put_bytes;
 use crate::error::Error;
 use crate::keyspace::horizons::Horizon;
 use crate::keyspace::{Horizons, Keyspace};
@@ -13,10 +18,11 @@ use crate::rules::range::Reader;
 use crate::store::build::build;
 use crate::store::chain::Place;
 use crate::store::meta::{Flushed, Format, Meta};
-use crate::store::row::{Attached, Change, Changes, Keys, Leases, Row};
+use crate::store::row::{Attached, Change, Changes, Leases, Row};
 use crate::store::view::ReadError;
 use crate::store::wire;
 use crate::types::{Event, EventKind};
+use sums::Sums;
 
 /// The hash of a store without keys.
 const EMPTY: u32 = 1;
@@ -80,6 +86,10 @@ impl Kv {
 /// The hash of every version that was current at some revision from the compacted one to `revision` (≤ 0: the
 /// latest).
 pub(crate) fn hash_kv(reader: Reader<'_>, revision: i64) -> Result<HashKv, Error> {
+    hash_changes(reader, revision, None)
+}
+
+fn hash_changes(reader: Reader<'_>, revision: i64, mut sums: Option<&mut Sums>) -> Result<HashKv, Error> {
     reader.check_revision(revision)?;
     let revision = if revision > 0 { revision } else { reader.latest };
     let mut horizons = reader.horizons();
@@ -98,13 +108,34 @@ pub(crate) fn hash_kv(reader: Reader<'_>, revision: i64) -> Result<HashKv, Error
         own.compacted = first;
     }
     let mut hash = 0;
-    let (mut key, mut value) = (Vec::new(), Vec::new());
-    current(reader, horizons, revision, |place, change| {
-        key.clear();
-        value.clear();
-        Changes::put_key(place, &mut key);
-        wire::put_event(&change, &mut value);
-        hash = fold(hash, wire::EVENTS, &key, &value);
+    let (mut bytes, mut long) = (Vec::new(), reader.layers.view.scan_pieces()?);
+    // This folds the rows of `wire::put_event` without assembling them.
+    current_without_pieces(reader, horizons, revision, |place, change, pieces| {
+        bytes.clear();
+        bytes.push(wire::EVENTS);
+        Changes::put_key(place, &mut bytes);
+        let key_end = bytes.len();
+        put_bytes(&mut bytes, &change.key);
+        hash = crc32c_append(hash, &bytes);
+        let mut value_len = bytes.len() - key_end;
+        if let Some(version) = &change.put {
+            bytes.clear();
+            version.put_numbers(&mut bytes);
+            let (before, mut len) = (hash, bytes.len() + version.value.len());
+            hash = crc32c_append(hash, &bytes);
+            for number in 0..pieces {
+                let piece = long.seek(place, number)?;
+                hash = crc32c_append(hash, &piece);
+                len += piece.len();
+            }
+            hash = crc32c_append(hash, &version.value);
+            if let Some(sums) = &mut sums {
+                sums.insert(*place, len, before, hash);
+            }
+            value_len += len;
+        }
+        hash = fold_lengths(hash, key_end - 1, value_len);
+        Ok(())
     })?;
     // To clients, 0 means that a member has no hash.
     let hash = if hash == 0 { EMPTY } else { hash };
@@ -122,10 +153,26 @@ pub(crate) fn current(
     revision: i64,
     mut each: impl FnMut(&Place, Change),
 ) -> Result<(), Error> {
-    let bounds = (Bound::Unbounded, Bound::Excluded((revision + 1, 0)));
-    for row in reader.layers.range::<Changes>(&bounds)? {
+    current_without_pieces(reader, horizons, revision, |place, mut change, pieces| {
+        reader.layers.view.complete(place, &mut change.put, pieces)?;
+        each(place, change);
+        Ok(())
+    })
+}
+
+/// Like [`current`], with only the end of each long value, and the number of its pieces.
+fn current_without_pieces(
+    reader: Reader<'_>,
+    horizons: Horizons,
+    revision: i64,
+    mut each: impl FnMut(&Place, Change, u32) -> Result<(), ReadError>,
+) -> Result<(), Error> {
+    for row in reader.layers.scan_changes()? {
         let row = row?;
-        let change = row.value()?;
+        if row.key.0 > revision {
+            break;
+        }
+        let (change, pieces) = row.without_pieces()?;
         let compacted = horizons.of_key(&change.key);
         if row.key.0 < compacted {
             // Up to the compacted revision, compaction keeps only the last put of each key. Other rows may be
@@ -147,7 +194,7 @@ pub(crate) fn current(
                 continue;
             }
         }
-        each(&row.key, change);
+        each(&row.key, change, pieces)?;
     }
     Ok(())
 }
@@ -169,24 +216,35 @@ pub(crate) fn hash(reader: Reader<'_>, meta: &Meta) -> Result<u32, Error> {
         ..reader
     };
     let mut hash = crc32c::crc32c(&state.encode(Format::Snapshot));
-    hash = crc32c::crc32c_append(hash, &hash_kv(reader, 0)?.hash.to_be_bytes());
-    hash = fold_current(reader, hash)?;
+    let mut sums = Sums::default();
+    hash = crc32c_append(
+        hash,
+        &hash_changes(reader, 0, Some(&mut sums))?.hash.to_be_bytes(),
+    );
+    hash = fold_current(reader, &sums, hash)?;
     hash = fold_table::<Leases>(reader, wire::LEASES, hash)?;
     Ok(fold_table::<Attached>(reader, wire::ATTACHED, hash)?)
 }
 
-fn fold_current(reader: Reader<'_>, mut hash: u32) -> Result<u32, ReadError> {
+/// Adds each key with the version that the index names.
+fn fold_current(reader: Reader<'_>, sums: &Sums, mut hash: u32) -> Result<u32, ReadError> {
     let all = (Bound::Unbounded, Bound::Unbounded);
     let mut value = Vec::new();
-    for row in reader.layers.range::<Keys>(&all)? {
-        let row = row?;
-        let latest = row.value()?;
-        if !latest.is_tombstone() {
-            value.clear();
-            reader.version(latest.at)?.put_fields(&mut value);
-            hash = fold(hash, wire::CURRENT, &row.key, &value);
+    reader.layers.scan_keys::<ReadError>(&all, |key, latest| {
+        if latest.version != 0 {
+            let before = crc32c_append(crc32c_append(hash, &[wire::CURRENT]), key);
+            let (after, len) = match sums.append(before, latest.at) {
+                Some(known) => known,
+                None => {
+                    value.clear();
+                    reader.version(latest.at)?.put_fields(&mut value);
+                    (crc32c_append(before, &value), value.len())
+                }
+            };
+            hash = fold_lengths(after, key.len(), len);
         }
-    }
+        Ok(ControlFlow::Continue(()))
+    })?;
     Ok(hash)
 }
 
@@ -206,9 +264,13 @@ fn fold_table<R: Row>(reader: Reader<'_>, tag: u8, mut hash: u32) -> Result<u32,
 
 /// Adds a row: the tag of its table, then key and value, then their lengths.
 fn fold(hash: u32, tag: u8, key: &[u8], value: &[u8]) -> u32 {
-    let (key_len, len) = (1 + key.len() as u64, 9 + (key.len() + value.len()) as u64);
-    let parts: [&[u8]; 5] = [&[tag], key, value, &key_len.to_be_bytes(), &len.to_be_bytes()];
-    parts.into_iter().fold(hash, crc32c::crc32c_append)
+    let hash = [&[tag], key, value].into_iter().fold(hash, crc32c_append);
+    fold_lengths(hash, key.len(), value.len())
+}
+
+fn fold_lengths(hash: u32, key: usize, value: usize) -> u32 {
+    let lengths = [1 + key as u64, 9 + (key + value) as u64];
+    crc32c_append(hash, lengths.map(u64::to_be_bytes).as_flattened())
 }
 
 #[cfg(test)]

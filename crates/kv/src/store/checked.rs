@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
 use quorate_base::{Disk, DiskFile};
@@ -53,8 +53,9 @@ pub(crate) struct ChecksummedFile {
     /// Each store in a directory has the next generation. It is part of every checksum, so that a block of an
     /// earlier store does not pass for one of this.
     generation: u64,
-    /// The file is new, and redb has not written its header yet.
-    no_header: AtomicBool,
+    /// redb's header as it was last written, so that opening a view needs no I/O. A new file has zeros: if the disk runs
+    /// full, redb reads the header before it is written.
+    header: Mutex<Option<[u8; SECTOR]>>,
     /// Held while blocks, their checksums or the length change, but not during a sync.
     writer: Mutex<()>,
     /// How many writes of blocks have ended. It changes only under `writer`.
@@ -100,7 +101,7 @@ impl ChecksummedFile {
         file.write_at(0, &head)?;
         Ok(ChecksummedFile {
             generation,
-            no_header: AtomicBool::new(true),
+            header: Mutex::new(Some([0; SECTOR])),
             ..ChecksummedFile::new(name, file)
         })
     }
@@ -134,7 +135,7 @@ impl ChecksummedFile {
         ChecksummedFile {
             file,
             generation: 0,
-            no_header: AtomicBool::new(false),
+            header: Mutex::default(),
             writer: Mutex::default(),
             writes: AtomicU64::new(0),
             groups: RwLock::default(),
@@ -184,12 +185,13 @@ impl ChecksummedFile {
 
     /// Reads redb's header: one sector that ends in its checksum. The rest of the block reads as zeros.
     fn read_header(&self, offset: u64, out: &mut [u8]) -> io::Result<Option<Mismatch>> {
-        let mut sector = [0; SECTOR];
-        self.read(place(0), &mut sector)?;
-        // If the disk runs full while the file is new, redb reads the header before it is written.
-        let not_yet = sector == [0; SECTOR] && self.no_header.load(Ordering::Relaxed);
-        if !not_yet && !checksum_matches(&sector, self.generation, 0) {
-            return Ok(Some(place(0)..place(0) + SECTOR as u64));
+        let written = *lock(&self.header);
+        let mut sector = written.unwrap_or([0; SECTOR]);
+        if written.is_none() {
+            self.read(place(0), &mut sector)?;
+            if !checksum_matches(&sector, self.generation, 0) {
+                return Ok(Some(place(0)..place(0) + SECTOR as u64));
+            }
         }
         for (at, byte) in (offset as usize..).zip(out) {
             *byte = if at < CONTENT { sector[at] } else { 0 };
@@ -258,8 +260,7 @@ impl ChecksummedFile {
             // the first error either way.
             let _ = self.file.write_at(at, &before).and_then(|()| self.file.sync());
         }
-        self.no_header.fetch_and(written.is_err(), Ordering::Relaxed);
-        written
+        written.inspect(|()| *lock(&self.header) = Some(sector))
     }
 
     /// Calls `f` with the checksums of a group. Reads them from the file first if they are not in memory.

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::io;
 use std::ops::Deref;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use quorate_base::Disk;
 use quorate_base::disk::is_full;
@@ -48,9 +48,14 @@ const MAX_WRITE_BUFFER: usize = 12 << 20;
 pub(crate) struct EmptyFile;
 
 /// redb's database. Closing it commits once more, which may panic if the file is damaged.
-pub(crate) struct Engine(Option<Database>, FirstDamage);
+pub(crate) struct Engine(Option<Database>, FirstDamage, Arc<()>);
 
 impl Engine {
+    /// A reference that expires when this is dropped.
+    pub(super) fn while_open(&self) -> Weak<()> {
+        Arc::downgrade(&self.2)
+    }
+
     /// Closes the database, and reports errors. The caller must replace it, or use it no more.
     pub(super) fn close(&mut self) -> io::Result<()> {
         let db = self.0.take();
@@ -122,7 +127,7 @@ impl File {
                 .map_err(engine)
         };
         let db = backend.damage().guard(open)?;
-        let db = Arc::new(Engine(Some(db), backend.damage().clone()));
+        let db = Arc::new(Engine(Some(db), backend.damage().clone(), Arc::default()));
         Ok(File { db, backend, traffic })
     }
 

@@ -19,6 +19,7 @@ use crate::store::file::{Engine, File, begin, commit, engine};
 use crate::store::first_damage::panic_text;
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
+use crate::store::pages::scan::Committed;
 use crate::store::pin::Pins;
 use crate::store::reserve::Reserve;
 use crate::store::rewrite::{self, CopyTxn, Rewrite, SharedRewrite};
@@ -267,7 +268,7 @@ impl Flush {
                 rewrite,
                 &self.disk,
                 &self.options,
-                &self.db,
+                &Committed::last(&self.db, &self.backend)?,
                 &flushed,
                 self.frozen.as_ref().map_or(0, |frozen| frozen.table.bytes()),
                 &self.reserve,

@@ -52,10 +52,9 @@ pub(crate) enum Checks {
 pub(crate) struct Pages {
     file: Arc<ChecksummedFile>,
     checks: Checks,
-    /// The length of the file, of a region's header, and of a whole region.
+    /// The length of the file.
     blocks: u64,
-    region_header: u64,
-    region_blocks: u64,
+    regions: Regions,
     tables: Tables,
     /// The root of redb's own tables, and the ID of the commit.
     system: (Option<Link>, u64),
@@ -75,6 +74,35 @@ pub(crate) struct Preamble {
     pub(crate) header: [u8; HEADER_BYTES],
     /// The blocks and used bytes of redb's own pages, including the list of tables.
     pub(crate) pages: Vec<(Range<u64>, Bytes)>,
+}
+
+/// Commits have two phases, so the slot at this offset has the last complete one.
+fn primary_slot(header: &[u8; HEADER_BYTES]) -> usize {
+    64 + 128 * usize::from(header[9] & 1)
+}
+
+/// The blocks of each region's header, and of its pages.
+struct Regions {
+    header: u64,
+    pages: u64,
+}
+
+impl Regions {
+    fn of(header: &[u8; HEADER_BYTES]) -> Regions {
+        let [header, pages] = [16, 20].map(|at| number(header, at, 4).expect("it is within the header"));
+        Regions { header, pages }
+    }
+
+    /// The first block of a region's pages.
+    fn start(&self, region: u64) -> u64 {
+        1 + region * (self.header + self.pages) + self.header
+    }
+
+    fn blocks_of(&self, page: u64) -> Range<u64> {
+        let order = page >> 59;
+        let first = self.start(page >> 20 & 0xf_ffff) + ((page & 0xf_ffff >> order) << order);
+        first..first + (1 << order)
+    }
 }
 
 /// Tables by their names.
@@ -167,8 +195,7 @@ impl Pages {
         let mut header = [0; HEADER_BYTES];
         file.read_at(0, &mut header)?;
         let field = |at, len| number(&header, at, len).expect("it is within the header");
-        // Commits have two phases, so the primary slot is the last complete one.
-        let slot = 64 + 128 * usize::from(header[9] & 1);
+        let slot = primary_slot(&header);
         if header[slot] != FORMAT_VERSION || field(12, 4) != BLOCK {
             let text = format!("the file `{FILE}` has an unknown format of the storage engine");
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
@@ -179,8 +206,7 @@ impl Pages {
             blocks,
             file,
             checks,
-            region_header: field(16, 4),
-            region_blocks: field(16, 4) + field(20, 4),
+            regions: Regions::of(&header),
             tables: Tables::new(),
             system: (root(2, 40), field(slot + 104, 8)),
             free: FreeSpace::default(),
@@ -306,14 +332,7 @@ impl Pages {
 
     /// The blocks of a page, which may lie outside the file.
     fn blocks_of(&self, page: u64) -> Range<u64> {
-        let order = page >> 59;
-        let first = self.region_start(page >> 20 & 0xf_ffff) + ((page & 0xf_ffff >> order) << order);
-        first..first + (1 << order)
-    }
-
-    /// The first block of a region's pages.
-    fn region_start(&self, region: u64) -> u64 {
-        1 + region * self.region_blocks + self.region_header
+        self.regions.blocks_of(page)
     }
 
     pub(crate) fn read_blocks(&self, blocks: &Range<u64>) -> io::Result<Bytes> {

@@ -9,15 +9,16 @@
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use bytes::Bytes;
 use quorate_base::Disk;
 use quorate_base::disk::is_full;
-use redb::{Database, ReadableDatabase, WriteTransaction};
+use redb::WriteTransaction;
 
-use crate::codec::put_bytes;
 use crate::options::Options;
-use crate::store::file::{DiskTable, File, NEW_FILE, commit_bytes, engine, open_if_there, remove_if_there};
+use crate::store::file::{DiskTable, File, NEW_FILE, commit_bytes, engine, remove_if_there};
 use crate::store::lock::lock;
 use crate::store::meta::Flushed;
+use crate::store::pages::scan::Committed;
 use crate::store::reserve::Reserve;
 use crate::store::row::{OnDisk, TABLES};
 use crate::store::writer::{BATCH_BYTES, Writer};
@@ -27,6 +28,8 @@ use crate::store::writer::{BATCH_BYTES, Writer};
 const COPY_RATIO: usize = 2;
 /// A step copies at least this many bytes.
 const MIN_COPY_BYTES: usize = 64 << 10;
+/// The pages of a commit should fit in the write buffer. Otherwise they reach the file in many short runs.
+const MAX_COMMIT_BYTES: usize = 1 << 20;
 /// A file may take this many times the bytes of its content, before it is rewritten without a request.
 const MAX_SIZE_RATIO: u64 = 4;
 
@@ -92,8 +95,8 @@ impl Copy {
     }
 
     /// Copies about `max_bytes` more bytes from `store`. Returns whether the copy is complete.
-    fn step(&mut self, store: &Database, options: &Options, max_bytes: usize) -> io::Result<bool> {
-        let commits = max_bytes.div_ceil(commit_bytes(options));
+    fn step(&mut self, store: &Committed, options: &Options, max_bytes: usize) -> io::Result<bool> {
+        let commits = max_bytes.div_ceil(commit_bytes(options).min(MAX_COMMIT_BYTES));
         for _ in 0..commits {
             if self.copy_and_commit(store, max_bytes / commits)? {
                 return Ok(true);
@@ -102,40 +105,35 @@ impl Copy {
         Ok(false)
     }
 
-    fn copy_and_commit(&mut self, store: &Database, max_bytes: usize) -> io::Result<bool> {
-        let from = store.begin_read().map_err(engine)?;
+    fn copy_and_commit(&mut self, store: &Committed, max_bytes: usize) -> io::Result<bool> {
         let txn = self.file.db.begin_write().map_err(engine)?;
         let mut copied = 0;
         while let Some(definition) = TABLES.get(self.table)
             && copied < max_bytes
         {
-            let Some(rows) = open_if_there(&from, *definition)? else {
-                self.table += 1;
-                continue;
-            };
             let mut table = Writer::of(&txn, *definition)?;
-            let after = match &self.copied_to {
-                Some(copied_to) => std::ops::Bound::Excluded(copied_to.as_slice()),
-                None => std::ops::Bound::Unbounded,
+            let mut write = |rows: Vec<(Bytes, Bytes)>| {
+                table.put_sorted(&Vec::from_iter(rows.iter().map(|(key, value)| (key, &value[..]))))
             };
-            let (mut last, mut batch) = (None, Vec::new());
-            for row in rows
-                .range::<&[u8]>((after, std::ops::Bound::Unbounded))
-                .map_err(engine)?
-            {
-                let (key, value) = row.map_err(engine)?;
-                put_bytes(&mut batch, key.value());
-                put_bytes(&mut batch, value.value());
-                if batch.len() >= BATCH_BYTES {
-                    table.put_batch(&mut batch)?;
-                }
-                copied += key.value().len() + value.value().len();
-                if copied >= max_bytes {
-                    last = Some(key.value().to_vec());
+            let from = self
+                .copied_to
+                .as_ref()
+                .map_or(Vec::new(), |key| [key, &[0][..]].concat());
+            let (mut last, mut batch, mut written) = (None, Vec::new(), copied);
+            for row in store.rows(*definition, &from)? {
+                let (key, value) = row?;
+                copied += key.len() + value.len();
+                last = (copied >= max_bytes).then(|| key.to_vec());
+                batch.push((key, value));
+                if last.is_some() {
                     break;
                 }
+                if copied - written >= BATCH_BYTES {
+                    write(std::mem::take(&mut batch))?;
+                    written = copied;
+                }
             }
-            table.put_batch(&mut batch)?;
+            write(batch)?;
             if last.is_none() {
                 self.table += 1;
             }
@@ -197,7 +195,7 @@ pub(crate) fn advance(
     rewrite: &mut Rewrite,
     disk: &dyn Disk,
     options: &Options,
-    store: &Database,
+    store: &Committed,
     flushed: &Flushed,
     bytes: usize,
     reserve: &Arc<Reserve>,

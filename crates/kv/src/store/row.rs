@@ -122,7 +122,8 @@ impl Version {
         out.extend_from_slice(&self.value);
     }
 
-    fn put_numbers(&self, out: &mut Vec<u8>) {
+    /// Appends the bytes before the value.
+    pub(crate) fn put_numbers(&self, out: &mut Vec<u8>) {
         put_int(out, self.create);
         put_int(out, self.modified);
         put_int(out, self.version);

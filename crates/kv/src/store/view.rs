@@ -8,6 +8,7 @@ mod changes;
 mod count;
 mod deleted;
 mod keys;
+mod scan;
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -16,7 +17,7 @@ use std::iter::Peekable;
 use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableHandle};
 use thiserror::Error;
 
@@ -28,6 +29,7 @@ use crate::store::chunked_map;
 use crate::store::file::{File, engine, open_if_there};
 use crate::store::first_damage::FirstDamage;
 use crate::store::meta::Flushed;
+use crate::store::pages::scan::Committed;
 use crate::store::pieces::{self, Pieces};
 use crate::store::recent::{self, Recent};
 use crate::store::row::{Attached, Change, Changes, Keys, Leases, OnDisk, Row, Summary, Version};
@@ -64,6 +66,8 @@ pub(crate) struct View {
     /// Stores of earlier releases have none.
     pieces: Option<RawTable>,
     recent: Recent,
+    /// The same tables, for scans.
+    committed: Committed,
     /// No change on disk is later.
     revision: i64,
     spans: Mutex<Spans>,
@@ -97,6 +101,7 @@ impl View {
             ],
             pieces: open_if_there(&txn, Pieces::TABLE)?,
             recent: flushed.recent.clone(),
+            committed: Committed::last(&file.db, &file.backend)?,
             revision: flushed.meta.revision,
             spans: Mutex::default(),
             damage,
@@ -306,6 +311,7 @@ struct DiskRange<'a, R> {
 enum Value<'a> {
     Table(Raw),
     Recent(&'a [u8]),
+    Scanned(Bytes),
 }
 
 impl Value<'_> {
@@ -313,6 +319,7 @@ impl Value<'_> {
         match self {
             Value::Table(guard) => guard.value(),
             Value::Recent(bytes) => bytes,
+            Value::Scanned(bytes) => bytes,
         }
     }
 }

@@ -278,6 +278,7 @@ fn the_digest_covers_which_version_of_a_key_is_current() {
         } = latest;
         *at = PAST;
     });
+    variants.edit::<Keys>("another key's long value", &KEY, |latest| latest.at = (5, 0));
     variants.edit::<Keys>("the existence", &KEY, |latest| latest.version = 0);
     variants.relocate::<Keys>(&"long".into(), &["longer".into()]);
 }
@@ -349,6 +350,30 @@ fn the_digest_does_not_depend_on_how_the_state_is_stored() {
             kv.restore(at, &mut &snapshot[..]).unwrap();
             check(&kv, "after a restore");
         }
+    }
+}
+
+#[test]
+fn the_shortcuts_give_the_hashes_of_whole_rows() {
+    use super::{Sums, current, fold, fold_current, hash_changes, wire};
+
+    for flush_every in [1, 5, usize::MAX] {
+        let kv = store_on(&MemDisk::default(), Options::default(), flush_every);
+        let (reader, mut sums, mut expected) = (kv.reader(), Sums::default(), 0);
+        let whole = |place: &Place, change| {
+            let (mut key, mut value) = (Vec::new(), Vec::new());
+            Changes::put_key(place, &mut key);
+            wire::put_event(&change, &mut value);
+            expected = fold(expected, wire::EVENTS, &key, &value);
+        };
+        current(reader, reader.horizons(), reader.latest, whole).unwrap();
+        assert_eq!(hash_changes(reader, 0, Some(&mut sums)).unwrap().hash, expected);
+        assert!(
+            sums.append(0, (5, 0)).is_some(),
+            "the long value is read only once"
+        );
+        let [with, without] = [sums, Sums::default()].map(|sums| fold_current(reader, &sums, 1).unwrap());
+        assert_eq!(with, without);
     }
 }
 

@@ -41,7 +41,7 @@ impl FreeSpace {
         // redb ignores the allocator's state of another commit, and derives a new one from the tables.
         for (key, state) in regions.iter().filter(|_| is_current) {
             let added =
-                number(key, 1, 2).and_then(|region| free.add_region(pages.region_start(region), state));
+                number(key, 1, 2).and_then(|region| free.add_region(pages.regions.start(region), state));
             added.ok_or_else(invalid)?;
         }
         Ok(free)
