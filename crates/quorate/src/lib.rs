@@ -133,7 +133,7 @@ pub use host::executor::Executor;
 pub use host::peer::requests::PeerRequest;
 // For the server's own threads.
 #[doc(hidden)]
-pub use host::priority::lower_thread_priority;
+pub use host::priority::{at_low_priority, lower_thread_priority};
 #[cfg(feature = "tls")]
 pub use host::tls;
 pub use host::transport::{Accepted, Connecting, Stream, TcpTransport, Transport};

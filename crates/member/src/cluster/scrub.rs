@@ -308,7 +308,7 @@ impl<'a> Pass<'a> {
             let disk = repairs.history.disk();
             let step = quorate_env::spawn_blocking(move || {
                 let spare = disk.and_then(|disk| disk.open(SPARE, false).ok());
-                step(&scrubber, spare, &from, max_bytes)
+                quorate::at_low_priority(|| step(&scrubber, spare, &from, max_bytes))
             });
             match step.await.unwrap_or_else(|panic| Err(io::Error::other(panic))) {
                 // A snapshot has replaced the store.

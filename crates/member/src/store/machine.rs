@@ -286,7 +286,8 @@ impl StateMachine for KvMachine {
     }
 
     fn digest(&self) -> io::Result<Digest> {
-        self.kv.read().digest()
+        let digest = self.kv.read().digest()?;
+        Ok(Box::new(|| quorate::at_low_priority(digest)))
     }
 
     /// The node calls `batch_applied`, which publishes the new state, only after it has verified that state.

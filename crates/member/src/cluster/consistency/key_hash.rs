@@ -29,7 +29,9 @@ pub(crate) async fn hash(cluster: &Cluster, revision: i64) -> Result<HashKv, Err
         all.retain(|_, running| running.upgrade().is_some());
         let running = all.get(&revision).filter(|_| revision > 0);
         running.and_then(WeakShared::upgrade).unwrap_or_else(|| {
-            let new = blocking_read(move || view.hash_kv(revision)).boxed().shared();
+            let new = blocking_read(move || quorate::at_low_priority(|| view.hash_kv(revision)))
+                .boxed()
+                .shared();
             all.extend(new.downgrade().map(|weak| (revision, weak)));
             new
         })
