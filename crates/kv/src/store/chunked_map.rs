@@ -67,6 +67,14 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
         (found == key).then_some(value)
     }
 
+    /// The highest key that is not after this one.
+    pub(crate) fn floor_key(&self, key: &K) -> Option<&K> {
+        match self.partition_point(|other| other <= key) {
+            (chunk, 0) => Some(&self.chunks[..chunk].last()?.last()?.0),
+            (chunk, index) => Some(&self.chunks[chunk][index - 1].0),
+        }
+    }
+
     pub(crate) fn contains_key(&self, key: &K) -> bool {
         self.get(key).is_some()
     }
@@ -171,6 +179,7 @@ mod tests {
                 if step % 97 == 0 {
                     clones.push((map.clone(), model.clone()));
                 }
+                prop_assert_eq!(map.floor_key(&key), model.range(..=key).next_back().map(|(key, _)| key));
                 prop_assert_eq!(map.get(&key).copied(), model.insert(key, step));
                 map.insert(key, step);
             }
