@@ -132,9 +132,13 @@ def pids(cluster: Servers) -> list[int]:
 
 
 def cpu_seconds(cluster: Servers) -> float:
+    return cpu_seconds_of(pids(cluster))
+
+
+def cpu_seconds_of(processes: Sequence[int]) -> float:
     """From the processes' CPU clocks, which include threads that have exited and are not rounded to ticks as /proc/PID/stat is."""
     total, clock = 0.0, ctypes.c_int()
-    for pid in pids(cluster):
+    for pid in processes:
         if error := ctypes.CDLL(None).clock_getcpuclockid(pid, ctypes.byref(clock)):
             raise OSError(error, os.strerror(error))
         total += time.clock_gettime(clock.value)

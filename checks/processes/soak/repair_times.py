@@ -5,10 +5,12 @@ sends puts at a fixed rate to the two members that are not damaged. Use a releas
 """
 
 import json
+import os
 import signal
 import subprocess
 import time
 from collections.abc import Callable
+from contextlib import ExitStack, suppress
 
 from checks.support.harness import Failed, Member, Timeout, environment
 from checks.support.harness.commands import COMMAND_TIMEOUT
@@ -63,12 +65,18 @@ class RepairTimes:
             await_repair(cluster, member, since, kind)
 
     def measure(self, name: str, action: Callable[[Member], None]) -> None:
+        os.sync()
         follower = self.cluster.choose("follower")
         warm_up = WARM_UP_SECONDS * PUTS_PER_SECOND
         options = [f"--rate={PUTS_PER_SECOND}", f"--warm-up={warm_up}", f"--duration={COMMAND_TIMEOUT}s"]
         warm = self.cluster.revision() + warm_up
-        with subprocess.Popen(self.bench(self.cluster.others(follower), *options), stdout=subprocess.PIPE, env=environment()) as load:
+        command = self.bench(self.cluster.others(follower), *options)
+        with ExitStack() as held, subprocess.Popen(command, stdout=subprocess.PIPE, env=environment()) as load:
             try:
+                # The members share a disk, whose syncs stall while it frees what the check deletes. Open files postpone that.
+                for file in follower.data.iterdir():
+                    with suppress(FileNotFoundError):
+                        held.callback(os.close, os.open(file, os.O_RDONLY))
                 self.cluster.wait("the load to warm up", lambda: self.cluster.revision() > warm)
                 began = time.monotonic()
                 action(follower)
