@@ -134,16 +134,13 @@ async def delete_on_full_disk(clients: Clients) -> None:
 
 
 async def small_deletes_on_full_disk(count: int, clients: Clients) -> None:
-    """The member refuses deletes once it can neither write nor hold them. It still serves reads, and recovers."""
+    """The member serves all deletes and a read although it can write none of them to its store, and recovers."""
     operator = await open_session(JsonSession, clients)
     await clients.settle()
     clients.server.disk.fill()
-    try:
-        for at in range(0, count, 5):
-            await operator.call("kv/deleterange", key=b64(b"old/%08d" % at), range_end=b64(b"old/%08d" % (at + 5)))
-    except Failed as error:
-        if "database space exceeded" not in str(error) or at < count // 5:
-            raise
+    for at in range(0, count, 5):
+        response = await operator.call("kv/deleterange", key=b64(b"old/%08d" % at), range_end=b64(b"old/%08d" % (at + 5)))
+        expect("keys were deleted", int(response["deleted"]), 5)
     await asyncio.sleep(3)
     await operator.read("x")
     clients.server.disk.free()

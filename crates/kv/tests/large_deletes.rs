@@ -6,12 +6,14 @@ use proptest::prelude::*;
 use quorate_base::machine::Overflow;
 use quorate_base::{LogId, StateMachine};
 use quorate_kv::keyspace::Keyspace;
+use quorate_kv::watch::{Hub, HubOptions, StreamId, WatchRequest};
 use quorate_kv::*;
 use quorate_testkit::campaign::short_or_full;
 use quorate_testkit::disk::{Fault, MemDisk};
 
 use crate::support::entries::entry;
 use crate::support::{all_keys, apply, jobs, put, snapshot, text};
+use crate::watch::spans::take;
 
 const KEYS: usize = 6000;
 const FLUSH_BYTES: usize = 32 << 10;
@@ -33,6 +35,8 @@ struct Pair {
     small: Kv,
     large: Kv,
     log: Vec<Bytes>,
+    /// The watchers of the small member and of the large one.
+    hubs: [(Hub, Vec<StreamId>); 2],
 }
 
 impl Pair {
@@ -43,7 +47,57 @@ impl Pair {
             large: Kv::open(MemDisk::default().shared(), options(1 << 30)).unwrap(),
             disk,
             log: Vec::new(),
+            hubs: [(); 2].map(|()| {
+                (
+                    Hub::new(HubOptions::default(), 1, 0).with_pool(1 << 30),
+                    Vec::new(),
+                )
+            }),
         }
+    }
+
+    /// The small member has neither a cache nor a reserve.
+    fn tight(flush_bytes: usize, backlog_bytes: usize) -> Pair {
+        let tight = Options {
+            cache_bytes: 0,
+            slack_bytes: 0,
+            backlog_bytes,
+            ..options(flush_bytes)
+        };
+        let disk = MemDisk::default();
+        Pair {
+            small: Kv::open(disk.shared(), tight).unwrap(),
+            disk,
+            ..Pair::new(flush_bytes)
+        }
+    }
+
+    fn fill_disk(&mut self) {
+        jobs(&mut self.small, true);
+        self.disk.full_after(Some(0));
+        self.run(&Command::Put(put("unflushed", "")));
+        jobs(&mut self.small, true);
+        assert!(self.small.space_low());
+    }
+
+    fn free_disk(&mut self) {
+        self.compare();
+        self.disk.full_after(None);
+        jobs(&mut self.small, true);
+        assert_eq!(self.small.durable(), self.large.applied().index);
+        assert_eq!(self.small.overflow_level(), Overflow::None);
+        crate::support::assert_intact(&self.small);
+        self.compare();
+    }
+
+    /// Puts a key, and grants its lease if necessary.
+    fn put_leased(&mut self, key: Bytes, lease: usize) {
+        let lease = lease as i64;
+        self.apply(Command::grant(lease, 60).encode());
+        self.run(&Command::Put(PutRequest {
+            lease,
+            ..put(key, "")
+        }));
     }
 
     /// Has keys on disk, in `recent` and in memory, with three leases, and with tombstones between them.
@@ -71,14 +125,32 @@ impl Pair {
 
     fn apply(&mut self, entry: Bytes) -> bool {
         let at = LogId::new(1, self.log.len() as u64 + 1);
-        let [small, large] = [&mut self.small, &mut self.large].map(|kv| {
-            let result = kv.apply(at, &entry);
-            let deleted: u64 = kv.just_deleted_ranges().map(|keys| keys.count).sum();
-            let is_new = kv
-                .take_events()
-                .is_some_and(|batch| batch.gap || !batch.events.is_empty());
-            (result, kv.take_consul_outcome(), is_new.then_some(deleted))
-        });
+        let [small_hub, large_hub] = &mut self.hubs;
+        let [small, large] =
+            [(&mut self.small, small_hub), (&mut self.large, large_hub)].map(|(kv, (hub, streams))| {
+                let result = kv.apply(at, &entry);
+                let deleted = (
+                    kv.just_deleted().next().is_some(),
+                    kv.just_deleted_ranges().map(|keys| keys.count).sum::<u64>(),
+                    kv.just_deleted_ranges().map(|keys| keys.first.to_vec()).min(),
+                    kv.just_deleted_ranges().map(|keys| keys.last.to_vec()).max(),
+                );
+                let batch = kv.take_events().inspect(|batch| hub.publish(batch));
+                let is_new = batch.is_some_and(|batch| batch.gap || !batch.events.is_empty());
+                let mut watched = Vec::new();
+                for stream in streams.iter() {
+                    for response in std::iter::from_fn(|| take(kv, hub, *stream, 1 << 16)).flatten() {
+                        watched.extend(response.events.iter().cloned());
+                    }
+                }
+                assert_eq!(hub.watchers(), (streams.len(), 0), "all are up to date");
+                (
+                    result,
+                    kv.take_consul_outcome(),
+                    is_new.then_some(deleted),
+                    watched,
+                )
+            });
         assert!(small == large, "the results of entry {at} differ");
         self.log.push(entry);
         small.0.is_ok()
@@ -431,46 +503,45 @@ fn the_end_of_a_large_consul_session_takes_little_memory() {
     pair.compare();
 }
 
-/// Deletes groups of keys on a full disk until the store overflows. Returns their number and the memory that they take.
-fn delete_until_overflow(
-    backlog_bytes: usize,
-    flush_bytes: usize,
-    keys: usize,
-    alternates: bool,
-) -> (usize, usize) {
-    let mut pair = Pair::new(flush_bytes);
-    let tight = Options {
-        cache_bytes: 0,
-        slack_bytes: 0,
-        backlog_bytes,
-        ..options(flush_bytes)
-    };
-    pair.disk = MemDisk::default();
-    pair.small = Kv::open(pair.disk.shared(), tight).unwrap();
-    (1..=200).for_each(|id| pair.run(&Command::grant(id, 60)));
-    for n in 0..200 * keys {
-        let lease = (n / keys + 1) as i64;
-        pair.run(&Command::Put(PutRequest {
-            lease,
-            ..put(key(n), "")
-        }));
+fn revoke(lease: usize) -> Command {
+    Command::LeaseRevoke {
+        id: lease as i64,
+        expiry: None,
     }
-    jobs(&mut pair.small, true);
-    pair.disk.full_after(Some(0));
+}
+
+#[test]
+fn the_memory_of_a_delete_on_a_full_disk_does_not_depend_on_its_keys() {
+    // The keys of a delete differ at their beginning, or only at their end.
+    for (deletes, keys, width) in [(150, 1, 5), (40, 5, 5), (40, 5, 2000), (6, 70, 5)] {
+        let mut pair = Pair::tight(1 << 20, 1);
+        for n in 0..deletes * keys {
+            let name = format!("k/{:05}/{n:0width$}", n / keys);
+            pair.put_leased(format!("{name:x<4000}").into(), n / keys + 1);
+        }
+        pair.fill_disk();
+        for n in 0..deletes {
+            let before = pair.memory();
+            pair.run(&match n % 3 {
+                0 => revoke(n + 1),
+                1 => Command::DeleteRange(deletion(key(n), key(n + 1))),
+                _ => Command::DeleteRange(deletion(key(n - 2), key(n + 1))),
+            });
+            let bytes = pair.memory() - before;
+            assert!(bytes < 700, "delete {n} of {keys} keys takes {bytes} bytes");
+        }
+        pair.free_disk();
+    }
+}
+
+/// Applies entries on a full disk until the store overflows. Returns their number and the memory that they take.
+fn apply_until_overflow(mut pair: Pair, mut entries: impl Iterator<Item = Bytes>) -> (usize, usize) {
+    pair.fill_disk();
     let mut levels = vec![pair.small.overflow_level()];
     while levels.last() != Some(&Overflow::StopApplying) {
-        let n = levels.len();
-        pair.run(&if alternates && n % 2 == 0 {
-            Command::LeaseRevoke {
-                id: n as i64,
-                expiry: None,
-            }
-        } else {
-            Command::DeleteRange(deletion(key((n - 1) * keys), key(n * keys)))
-        });
+        assert!(pair.apply(entries.next().expect("something bounds the deletes")));
         jobs(&mut pair.small, true);
         levels.push(pair.small.overflow_level());
-        assert!(n < 200, "nothing bounds the deletes");
     }
     let result = (levels.len() - 1, pair.memory());
     levels.dedup();
@@ -478,26 +549,43 @@ fn delete_until_overflow(
         levels[..3],
         [Overflow::None, Overflow::Flush, Overflow::RefuseCommands]
     );
-    pair.disk.full_after(None);
-    jobs(&mut pair.small, true);
-    assert_eq!(pair.small.overflow_level(), Overflow::None);
-    pair.compare();
+    pair.free_disk();
     result
 }
 
 #[test]
 fn small_deletes_on_a_full_disk_are_compact_and_bounded() {
-    let (deletes, bytes) = delete_until_overflow(FLUSH_BYTES, FLUSH_BYTES, 10, false);
+    let mut pair = Pair::tight(FLUSH_BYTES, FLUSH_BYTES);
+    (0..2000).for_each(|n| pair.put_leased(key(n), n / 10 + 1));
+    let delete = |n: usize| Command::DeleteRange(deletion(key(n * 10), key(n * 10 + 10))).encode();
+    let (deletes, bytes) = apply_until_overflow(pair, (0..200).map(delete));
     // Deleted singly, 27 groups would take as much.
     assert!(
-        deletes > 60 && bytes < 3 * FLUSH_BYTES + 2000,
+        deletes > 120 && bytes < 3 * FLUSH_BYTES + 2000,
         "{deletes} take {bytes} bytes"
     );
 }
 
 #[test]
 fn a_store_overflows_before_it_runs_out_of_bulk_deletes() {
-    assert!(delete_until_overflow(1 << 30, 1, 2, true).0 <= 128);
+    let mut pair = Pair::tight(1, 1 << 30);
+    let proposal = |command| {
+        consul::Proposal {
+            who: None,
+            id: 1,
+            command,
+        }
+        .encode()
+    };
+    let sessions = (1..=128).map(|n| consul::SessionId(n << 100));
+    for id in sessions.clone() {
+        assert!(pair.apply(proposal(crate::consul::session(id, consul::Behavior::Delete))));
+        assert!(pair.apply(consul_txn(vec![crate::consul::lock(&id.to_string(), id)])));
+    }
+    apply_until_overflow(
+        pair,
+        sessions.map(|id| proposal(consul::Command::DestroySession(id))),
+    );
 }
 
 #[test]
@@ -518,16 +606,8 @@ fn a_full_disk_stops_the_flush_of_many_small_changes_until_there_is_space() {
 }
 
 fn flush_as_space_returns(commands: impl IntoIterator<Item = Command>) {
-    let mut pair = Pair::new(FLUSH_BYTES);
-    // There is no reserve, and the reads show how far a flush gets.
-    let tight = Options {
-        cache_bytes: 0,
-        slack_bytes: 0,
-        backlog_bytes: 2 * FLUSH_BYTES,
-        ..options(FLUSH_BYTES)
-    };
-    pair.disk = MemDisk::default();
-    pair.small = Kv::open(pair.disk.shared(), tight).unwrap();
+    // Without a cache, the reads show how far a flush gets.
+    let mut pair = Pair::tight(FLUSH_BYTES, 2 * FLUSH_BYTES);
     (0..1500).for_each(|n| pair.run(&Command::Put(put(format!("{n:0500}"), ""))));
     jobs(&mut pair.small, true);
     let (durable, hash) = (pair.small.durable(), pair.small.hash());
@@ -628,6 +708,16 @@ fn a_delete_includes_the_unused_reserved_prefix_and_nothing_of_a_reversed_range(
     }
 }
 
+/// Keys in order: short ones, and long ones that differ before or after the part that the bounds of a run keep.
+fn varied_key(n: usize) -> Bytes {
+    match n / 20 {
+        0 => key(n),
+        1 => format!("k/{n:05}{:070}", 0).into(),
+        group @ 2..5 => format!("k/{group}{n:070}").into(),
+        _ => [&[0xff; 70][..], &key(n)].concat().into(),
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: short_or_full(48, 1000), failure_persistence: None, ..ProptestConfig::default() })]
 
@@ -635,11 +725,7 @@ proptest! {
     #[test]
     fn many_overlapping_deletes_have_the_same_effect(steps in vec((0..12, 0..200usize, 1..12usize), 30..70)) {
         let (mut pair, mut job) = (Pair::new(1), None);
-        let leased_put = |pair: &mut Pair, n: usize, lease: usize| {
-            let lease = lease as i64 % 20;
-            pair.apply(Command::grant(lease, 60).encode());
-            pair.run(&Command::Put(PutRequest { lease, ..put(key(n), "") }));
-        };
+        let leased_put = |pair: &mut Pair, n: usize, lease: usize| pair.put_leased(key(n), lease % 20);
         (0..200).for_each(|n| leased_put(&mut pair, n, n));
         let (mut revokes, flush_at) = (false, steps[0].1 % 40);
         for (at, (kind, n, length)) in steps.into_iter().enumerate() {
@@ -666,6 +752,51 @@ proptest! {
         jobs(&mut pair.small, true);
         crate::support::assert_intact(&pair.small);
         pair.compare();
+    }
+
+    #[test]
+    fn deletes_on_a_full_disk_have_the_same_effect(steps in vec((0..12, 0..120usize, 1..12usize), 20..50)) {
+        let mut pair = Pair::tight(FLUSH_BYTES, 1);
+        for (hub, streams) in &mut pair.hubs {
+            for (start, end) in [(0, 120), (25, 30), (50, 70)] {
+                let (stream, key, range_end) = (hub.open(), varied_key(start), varied_key(end));
+                hub.create(stream, WatchRequest { key, range_end, prev_kv: true, ..WatchRequest::default() });
+                streams.push(stream);
+            }
+        }
+        let set = |n: usize| consul_op(consul::Verb::Set, format!("{:070}", n % 40).into());
+        // Later puts also create keys between these.
+        (0..120).filter(|n| n % 7 != 0).for_each(|n| pair.put_leased(varied_key(n), n % 13));
+        assert!(pair.apply(consul_txn((0..40).map(set).collect())));
+        pair.fill_disk();
+        let first = pair.large.revision();
+        for (kind, n, length) in steps {
+            let range = |n| deletion(varied_key(n), if n > 110 { text("\0") } else { varied_key(n + length) });
+            let entry = match kind {
+                0..3 => Command::DeleteRange(range(n)).encode(),
+                3..5 => revoke(n % 13).encode(),
+                5 => Command::DeleteRange(deletion(varied_key(n), Bytes::new())).encode(),
+                6 => {
+                    let success = [n + 3, n].map(|n| RequestOp::DeleteRange(range(n))).into();
+                    Command::Txn(TxnRequest { success, ..TxnRequest::default() }).encode()
+                }
+                7 => consul_txn(vec![consul_op(consul::Verb::DeleteTree, set(n).key.slice(..69)), set(n)]),
+                _ => {
+                    // One of these keeps its lease.
+                    pair.put_leased(varied_key(n), n % 13);
+                    pair.put_leased(varied_key((n + 47) % 120), length);
+                    continue;
+                }
+            };
+            pair.apply(entry);
+        }
+        let [small, large] = [&pair.small, &pair.large].map(|kv| {
+            let reads = (first..=kv.revision()).map(|revision| kv.range(&RangeRequest { revision, ..all_keys() }));
+            let leased = (1..13).map(|id| kv.lease_keys(id));
+            (Vec::from_iter(reads), Vec::from_iter(leased))
+        });
+        prop_assert!(small == large);
+        pair.free_disk();
     }
 
     /// With this flush size, every delete of several keys is a large one.

@@ -1,9 +1,8 @@
 //! Deletes all keys of a range or of a lease, in key order. The first ones are deleted singly. If they would take too
-//! much memory, a [`BulkDelete`] removes the rest, with the same result. The end of a session is written either
-//! singly or in bulk as a whole.
+//! much memory, a [`BulkDelete`] removes the rest, with the same result. On a full disk it removes all of them.
+//! The end of a session is written either singly or in bulk as a whole.
 
 use std::collections::BTreeSet;
-use std::mem::discriminant;
 use std::ops::{Bound, ControlFlow, RangeBounds};
 
 use bytes::Bytes;
@@ -15,7 +14,7 @@ use crate::rules::kv::Kv;
 use crate::rules::range::key_bounds;
 use crate::rules::reserved::count_written;
 use crate::rules::unreadable::Unreadable;
-use crate::store::bulk_delete::{BulkDelete, Census, Extent, Run, RunKind, Scope, row_bytes};
+use crate::store::bulk_delete::{BulkDelete, Census, Extent, Run, RunKind, Scope, row_bytes, successor};
 use crate::store::cascade::{Cascade, Write};
 use crate::store::row::Attached;
 use crate::types::EventKind;
@@ -26,11 +25,16 @@ const BATCH_KEYS: usize = 64;
 const BATCH_SHARE: usize = 128;
 
 /// A read recurses through the bulk deletes of both memory tables. So once a table has this many, the last one takes
-/// further deletes of its kind. That makes reads at the revisions between them slower.
+/// further deletes. That makes reads at the revisions between them slower.
 const SEPARATE_BULK_DELETES: usize = 4;
-/// Only commands that alternate between the kinds, while no flush is possible, approach this number. A member
+/// Only the ends of large sessions, while no flush is possible, approach this number. A member
 /// [stops applying](super::overflow) before it.
 pub(super) const MAX_BULK_DELETES: usize = 128;
+
+/// When memory is short, a run's bounds keep this much of its first and last key.
+const BOUND_BYTES: usize = 64;
+/// Its index then takes about this much per key.
+const INDEX_BYTES_PER_KEY: usize = 4;
 
 /// The memory of a change that is written singly, besides its key and value.
 const CHANGE_BYTES: usize = 400;
@@ -67,6 +71,17 @@ impl Kv {
     /// it reads only memory, and finds nothing once a flush has begun. It lists only some keys of a very large
     /// delete; [`just_deleted_ranges`](Kv::just_deleted_ranges) accounts for all.
     pub fn just_deleted(&self) -> impl Iterator<Item = &[u8]> {
+        let mut single = self.just_deleted_singly();
+        let first = single.next().or_else(|| Some(self.just_deleted_in_bulk()?.first));
+        first.into_iter().chain(single)
+    }
+
+    fn just_deleted_in_bulk(&self) -> Option<DeletedKeys<'_>> {
+        let (revision, keys) = &self.store.active().deleted_in_bulk;
+        DeletedKeys::of(keys).filter(|_| *revision == self.meta.revision)
+    }
+
+    fn just_deleted_singly(&self) -> impl Iterator<Item = &[u8]> {
         let tables = self.store.active().stack();
         let changes = tables.flat_map(|table| table.changes.range((self.meta.revision, 0)..));
         changes
@@ -77,21 +92,12 @@ impl Kv {
 
     /// Like [`just_deleted`](Kv::just_deleted), in any order, and with a summary of the keys that it leaves out.
     pub fn just_deleted_ranges(&self) -> impl Iterator<Item = DeletedKeys<'_>> {
-        let single = self.just_deleted().map(|key| DeletedKeys {
+        let single = self.just_deleted_singly().map(|key| DeletedKeys {
             first: key,
             last: key,
             count: 1,
         });
-        let bulks = self.store.active().bulk_deletes();
-        let runs = bulks.flat_map(|bulk| bulk.runs_from(Bound::Included((self.meta.revision, 0))));
-        single.chain(runs.filter_map(|run| match &run.kind {
-            RunKind::Cascade { deleted, .. } => DeletedKeys::of(deleted),
-            RunKind::Range | RunKind::Lease(_) => Some(DeletedKeys {
-                first: run.keys.first_key(),
-                last: run.keys.last_key(),
-                count: run.keys.count.into(),
-            }),
-        }))
+        single.chain(self.just_deleted_in_bulk())
     }
 }
 
@@ -142,18 +148,17 @@ impl Writes<'_> {
         from: Option<&Bytes>,
     ) -> Result<(Vec<Bytes>, Option<Bytes>), Unreadable> {
         let max_bytes = self.kv.store.options().flush_bytes / BATCH_SHARE;
-        // Small deletes of alternating kinds must leave most records to the large ones.
-        let saves_memory = self.kv.is_short_of_memory()
-            && self.kv.store.active().bulk_deletes().count() < MAX_BULK_DELETES / 8;
-        // A transaction may have thousands of deletes.
-        let max_keys = if self.is_large() || saves_memory {
+        let max_keys = if self.kv.is_short_of_memory() {
+            0
+        } else if self.is_large() {
+            // A transaction may have thousands of deletes.
             1
         } else {
             BATCH_KEYS
         };
         let (mut keys, mut bytes, mut next) = (Vec::new(), 0, None);
-        scope.scan(self.kv.store.layers(), from, |key, is_deleted| {
-            if !is_deleted {
+        scope.scan(self.kv.store.layers(), from, |key, lease| {
+            if lease.is_none() {
                 return ControlFlow::Continue(());
             }
             let key = Bytes::copy_from_slice(key);
@@ -185,7 +190,7 @@ impl Writes<'_> {
     }
 
     /// The more the earlier indexes have taken, the smaller is that of the next run.
-    fn begin_census(&self) -> Census {
+    fn begin_census(&self, stride: usize) -> Census {
         let share = self.kv.store.options().flush_bytes / 4;
         let used: usize = self
             .kv
@@ -194,7 +199,7 @@ impl Writes<'_> {
             .bulk_deletes()
             .map(|bulk| bulk.index_bytes)
             .sum();
-        Census::new(share / (1 + used / share.max(1)).saturating_pow(2))
+        Census::new(share / (1 + used / share.max(1)).saturating_pow(2), stride)
     }
 
     /// Deletes as much of a scope as one run can, from its key `from` on. Returns where the rest begins.
@@ -206,21 +211,31 @@ impl Writes<'_> {
         let layers = self.kv.store.layers();
         let records = layers.active.bulk_deletes().count();
         let extended = layers.after_bulk_delete().map(|(last, _)| last).filter(|last| {
-            records >= SEPARATE_BULK_DELETES
-                && discriminant(&last.bulk.first_run().kind) == discriminant(&kind)
+            records >= SEPARATE_BULK_DELETES && !matches!(last.bulk.first_run().kind, RunKind::Cascade(_))
         });
         // A run cannot take keys that have changed since its record began. Those are in memory already.
         let has_changed =
             |key: &[u8]| extended.is_some() && layers.active.keys.contains_key(&Bytes::copy_from_slice(key));
         if has_changed(&from) || extended.is_none() && records >= MAX_BULK_DELETES {
+            self.delete(from.clone())?;
             return Ok(Some(from));
         }
-        let mut rest = self.end_of_run(scope, &from, extended.map(|last| last.bulk));
-        let (mut keys, written) = (self.begin_census(), &mut self.kv.written);
+        let (bound_bytes, stride) = if self.kv.is_short_of_memory() {
+            (BOUND_BYTES, from.len() / INDEX_BYTES_PER_KEY)
+        } else {
+            (usize::MAX, 0)
+        };
+        let bulk = extended.map(|last| last.bulk);
+        let is_left = |key: &[u8], lease| {
+            bulk.is_none_or(|bulk| bulk.run_of(&Bytes::copy_from_slice(key), lease).is_none())
+        };
+        let start = self.start_of_run(scope, &from, bulk, bound_bytes);
+        let mut rest = self.end_of_run(scope, &from, bulk);
+        let (mut keys, written) = (self.begin_census(stride), &mut self.kv.written);
         scope.scan(
             extended.map_or(layers, |last| last.below),
             Some(&from),
-            |key, is_deleted| {
+            |key, lease| {
                 if rest.as_ref().is_some_and(|rest| rest[..] <= *key) {
                     return ControlFlow::Break(());
                 }
@@ -229,7 +244,7 @@ impl Writes<'_> {
                     rest = Some(Bytes::copy_from_slice(key));
                     return ControlFlow::Break(());
                 }
-                if is_deleted {
+                if lease.is_some_and(|lease| is_left(key, lease)) {
                     keys.add(key, 1, row_bytes(key, 0));
                     count_written(written, key, 0);
                 } else {
@@ -238,17 +253,64 @@ impl Writes<'_> {
                 ControlFlow::Continue(())
             },
         )?;
-        assert_eq!(*keys.first_key(), from, "the first key exists");
+        assert_eq!(*keys.start(), from, "the first key exists");
         let (extends, first) = (extended.is_some(), self.take_places(keys.count));
         // Watchers read these events from the store.
         self.kv.record_deletions(first, &keys);
-        let (table, run) = (self.kv.store.active_mut(), Run { kind, first, keys });
+        let deleted = keys.take_extent(start);
+        let end = upper_bound(scope, &deleted.highest, rest.as_ref(), bound_bytes);
+        let (table, run) = (
+            self.kv.store.active_mut(),
+            Run {
+                kind,
+                first,
+                keys,
+                end,
+            },
+        );
+        table.note_deleted(self.main, deleted);
         if extends {
             table.extend_bulk_delete(run);
         } else {
             table.seal(run, 0);
         }
         Ok(rest)
+    }
+
+    /// The lower bound of a run: its first key `from`, truncated to `max_bytes`. It stays within the scope, and after
+    /// anything that would [end](Self::end_of_run) a run.
+    fn start_of_run(
+        &self,
+        scope: &Scope,
+        from: &Bytes,
+        extended: Option<&BulkDelete>,
+        max_bytes: usize,
+    ) -> Bytes {
+        let above = extended.map(|_| self.kv.store.active());
+        let limits: &[_] = match scope {
+            Scope::Range { bounds, except } => &[
+                match &bounds.0 {
+                    Bound::Included(start) => Some(start.clone()),
+                    Bound::Excluded(before) => Some(successor(before)),
+                    Bound::Unbounded => None,
+                },
+                except
+                    .range::<Bytes, _>(..from)
+                    .next_back()
+                    .map(|key| successor(key)),
+                above.and_then(|table| Some(successor(table.keys.floor_key(from)?))),
+                extended.and_then(|bulk| bulk.previous_end(0, from)),
+            ],
+            Scope::Lease(id) => &[
+                above
+                    .and_then(|table| table.attached.floor_key(&(*id, from.clone())))
+                    .and_then(|(lease, key)| (lease == id).then(|| successor(key))),
+                extended.and_then(|bulk| bulk.previous_end(*id, from)),
+            ],
+        };
+        let limits = limits.iter().filter_map(Option::as_deref);
+        // The bounds of a scope may be slices of a large buffer.
+        Bytes::copy_from_slice(limits.fold(&from[..from.len().min(max_bytes)], Ord::max))
     }
 
     /// The first key after `from` that the scope spares, or that has entered or left it since the record began.
@@ -259,7 +321,7 @@ impl Writes<'_> {
                 let ends = [
                     except.range::<Bytes, _>(from..).next(),
                     above.and_then(|table| Some(table.keys.range::<Bytes, _>(from..).next()?.0)),
-                    extended.and_then(|bulk| Some(bulk.next_run(0, from)?.keys.first_key())),
+                    extended.and_then(|bulk| Some(bulk.next_run(0, from)?.keys.start())),
                 ];
                 let end = ends.into_iter().flatten().min();
                 end.cloned().filter(|end| bounds.contains(end))
@@ -305,7 +367,7 @@ impl Writes<'_> {
     }
 
     fn cascade_in_bulk(&mut self, cascade: Box<dyn Cascade>) -> Result<(), Unreadable> {
-        let (layers, mut keys) = (self.kv.store.layers(), self.begin_census());
+        let (layers, mut keys) = (self.kv.store.layers(), self.begin_census(0));
         let (mut changed, mut deleted) = (Extent::default(), Extent::default());
         // The sizes of the values in the last step that was measured. They only serve this member's estimates.
         let mut sizes = Vec::new();
@@ -333,11 +395,39 @@ impl Writes<'_> {
         self.kv
             .record_unlisted(first, keys.count, &changed.lowest, &changed.highest);
         // It counts as much as any large command, so that the backlog limits the number of records.
-        let (kind, min_bytes) = (RunKind::Cascade { cascade, deleted }, self.large_bytes());
-        self.kv
-            .store
-            .active_mut()
-            .seal(Run { kind, first, keys }, min_bytes);
+        let min_bytes = self.large_bytes();
+        let (kind, end) = (RunKind::Cascade(cascade), Bytes::new());
+        let table = self.kv.store.active_mut();
+        table.note_deleted(self.main, deleted);
+        table.seal(
+            Run {
+                kind,
+                first,
+                keys,
+                end,
+            },
+            min_bytes,
+        );
         Ok(())
     }
+}
+
+/// The exclusive upper bound of a run, from `max_bytes` of its last key. It exceeds neither the scope nor `rest`.
+fn upper_bound(scope: &Scope, last: &[u8], rest: Option<&Bytes>, max_bytes: usize) -> Bytes {
+    let end_of_scope = match scope {
+        Scope::Range { bounds, .. } => match &bounds.1 {
+            Bound::Included(key) => Some(successor(key)),
+            Bound::Excluded(end) => Some(end.clone()),
+            Bound::Unbounded => None,
+        },
+        Scope::Lease(_) => None,
+    };
+    // A prefix of only 0xff has no end.
+    let short = last
+        .get(..max_bytes)
+        .map(interval::prefix_end)
+        .filter(|end| **end > *last);
+    let end = short.unwrap_or_else(|| successor(last));
+    let end = rest.into_iter().chain(&end_of_scope).fold(&end, Ord::min);
+    Bytes::copy_from_slice(end)
 }

@@ -1,5 +1,5 @@
-//! Bounds the memory tables while a full disk delays or prevents their flush. The log's reserve does not: a delete of
-//! a few bytes can make megabytes of rows.
+//! Bounds the memory tables while a full disk delays or prevents their flush. The log's reserve may not: a short
+//! command takes more memory than log space, and the end of a session can make megabytes of rows.
 
 use quorate_base::machine::Overflow;
 

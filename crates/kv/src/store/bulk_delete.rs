@@ -29,6 +29,11 @@ const ROW_BYTES: u64 = 48;
 /// The memory of a run, besides its keys.
 const RUN_BYTES: usize = 400;
 
+/// The next possible key.
+pub(crate) fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
 /// About how many bytes the rows of a change take on disk.
 pub(crate) fn row_bytes(key: &[u8], value_bytes: usize) -> u64 {
     ROW_BYTES + (2 * key.len() + value_bytes) as u64
@@ -48,24 +53,25 @@ pub(crate) enum Scope {
 
 impl Scope {
     /// Visits in order the rows that a search for the keys has to pass, from the key `from` or from the beginning.
-    /// `visit` gets the key of each, and whether it is to be deleted.
+    /// `visit` gets the key of each, and its lease or 0 if it is to be deleted.
     pub(crate) fn scan(
         &self,
         layers: Layers<'_>,
         from: Option<&Bytes>,
-        mut visit: impl FnMut(&[u8], bool) -> ControlFlow<()>,
+        mut visit: impl FnMut(&[u8], Option<i64>) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         match self {
             Scope::Range { bounds, except } => {
                 let start = from.cloned().map_or_else(|| bounds.0.clone(), Bound::Included);
                 layers.scan_keys(&(start, bounds.1.clone()), |key, row| {
-                    Ok(visit(key, row.version != 0 && !except.contains(key)))
+                    let is_deleted = row.version != 0 && !except.contains(key);
+                    Ok(visit(key, is_deleted.then_some(row.lease)))
                 })
             }
             Scope::Lease(id) => {
                 let bounds = Attached::bounds(*id, from.cloned().unwrap_or_default());
                 for row in layers.range::<Attached>(&bounds)? {
-                    if visit(&row?.key.1, true).is_break() {
+                    if visit(&row?.key.1, Some(*id)).is_break() {
                         break;
                     }
                 }
@@ -80,10 +86,12 @@ impl Scope {
 pub(crate) struct BulkDelete {
     /// The rows that the memory table had before the first run.
     pub(crate) below: Table,
-    /// By the place of their last change. All are of one kind, and a cascade is alone.
+    /// By the place of their last change. A cascade is alone.
     runs: ChunkedMap<Place, Arc<Run>>,
-    /// The same by their lease, or 0 for a range, and their last key. Those of one lease, or of ranges, do not overlap.
+    /// The same by their lease, or 0 for a range, and their end. Those of one lease, or of ranges, do not overlap.
     by_key: ChunkedMap<(i64, Bytes), Arc<Run>>,
+    has_ranges: bool,
+    has_leases: bool,
     /// The memory of the runs.
     pub(crate) bytes: usize,
     /// The part of it that their indexes could do without.
@@ -100,20 +108,19 @@ pub(crate) struct Run {
     /// The place of the first change.
     pub(crate) first: Place,
     pub(crate) keys: Census,
+    /// The exclusive upper bound of its keys. Unused for a cascade.
+    pub(crate) end: Bytes,
 }
 
 /// What a [`Run`] does.
 #[derive(Debug)]
 pub(crate) enum RunKind {
-    /// It deletes all keys from its first to its last.
+    /// It deletes all keys within its bounds that the earlier runs have left.
     Range,
     /// It deletes those of them that are attached to this lease.
     Lease(i64),
     /// Its census has the names of the cascade's steps instead of keys.
-    Cascade {
-        cascade: Box<dyn Cascade>,
-        deleted: Extent,
-    },
+    Cascade(Box<dyn Cascade>),
 }
 
 impl Run {
@@ -130,6 +137,8 @@ impl BulkDelete {
             below,
             runs: ChunkedMap::default(),
             by_key: ChunkedMap::default(),
+            has_ranges: false,
+            has_leases: false,
             bytes: 0,
             index_bytes: 0,
             row_bytes: 0,
@@ -139,13 +148,15 @@ impl BulkDelete {
     /// Adds a run that counts as at least `min_bytes` of memory, and returns what it counts.
     pub(super) fn push(&mut self, run: Run, min_bytes: usize) -> usize {
         let (keys, lease) = (&run.keys, if let RunKind::Lease(id) = run.kind { id } else { 0 });
-        let bytes = min_bytes.max(RUN_BYTES + keys.index_bytes + 2 * keys.last.len());
+        let bytes = min_bytes.max(RUN_BYTES + keys.index_bytes + run.end.len());
+        self.has_ranges |= matches!(run.kind, RunKind::Range);
+        self.has_leases |= lease != 0;
         self.bytes += bytes;
-        self.index_bytes += keys.index_bytes - entry_bytes(keys.first_key());
+        self.index_bytes += keys.index_bytes - entry_bytes(keys.start());
         self.row_bytes += keys.row_bytes;
-        let (last_key, last_place) = (Bytes::copy_from_slice(&keys.last), run.place(keys.count - 1));
+        let last_place = run.place(keys.count - 1);
         let run = Arc::new(run);
-        self.by_key.insert((lease, last_key), run.clone());
+        self.by_key.insert((lease, run.end.clone()), run.clone());
         self.runs.insert(last_place, run);
         bytes
     }
@@ -159,31 +170,48 @@ impl BulkDelete {
         self.runs.range((start, Bound::Unbounded)).map(|(_, run)| &**run)
     }
 
-    /// The first run of a lease, or for 0 of a range, that does not end before `key`.
+    pub(crate) fn has_only_ranges(&self) -> bool {
+        self.has_ranges && !self.has_leases
+    }
+
+    /// The first run of a lease, or for 0 of a range, that ends after `key`.
     pub(crate) fn next_run(&self, lease: i64, key: &Bytes) -> Option<&Run> {
-        let ((found, _), run) = self.by_key.range((lease, key.clone())..).next()?;
+        let after = (Bound::Excluded((lease, key.clone())), Bound::Unbounded);
+        let ((found, _), run) = self.by_key.range(after).next()?;
         (*found == lease).then_some(run)
+    }
+
+    /// The end of the run before [`next_run`](Self::next_run).
+    pub(crate) fn previous_end(&self, lease: i64, key: &Bytes) -> Option<Bytes> {
+        let (found, end) = self.by_key.floor_key(&(lease, key.clone()))?;
+        (*found == lease).then(|| end.clone())
     }
 
     /// The run that deletes a key that exists beneath the record with this lease. The record is not a cascade.
     pub(crate) fn run_of(&self, key: &Bytes, lease: i64) -> Option<&Run> {
-        let is_range = matches!(self.first_run().kind, RunKind::Range);
-        let run = self.next_run(if is_range { 0 } else { lease }, key)?;
-        (run.keys.first_key() <= key).then_some(run)
+        let owners = [self.has_ranges.then_some(0), self.has_leases.then_some(lease)];
+        let runs = owners.into_iter().filter_map(|owner| self.next_run(owner?, key));
+        runs.filter(|run| run.keys.start() <= key)
+            .min_by_key(|run| run.first)
+    }
+
+    /// Whether a key within the bounds of the run at `first` was deleted earlier, by a run of the other kind.
+    pub(crate) fn is_deleted_before(&self, first: Place, key: &Bytes, lease: i64) -> bool {
+        self.has_ranges && self.has_leases && self.run_of(key, lease).is_some_and(|run| run.first < first)
     }
 
     /// If this removes a row of `attached`: the next key of that lease that it may keep.
     pub(crate) fn detaches_until(&self, lease: i64, key: &Bytes) -> Option<Bytes> {
-        if let RunKind::Cascade { cascade, .. } = &self.first_run().kind {
+        if let RunKind::Cascade(cascade) = &self.first_run().kind {
             let prefix = cascade.attached_prefix();
             return (lease == cascade.lease() && key.starts_with(prefix)).then(|| prefix_end(prefix));
         }
-        Some([self.run_of(key, lease)?.keys.last_key(), &[0]].concat().into())
+        Some(self.run_of(key, lease)?.end.clone())
     }
 }
 
 /// A summary of keys that come in any order.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Extent {
     pub(crate) lowest: Bytes,
     pub(crate) highest: Bytes,
@@ -192,13 +220,17 @@ pub(crate) struct Extent {
 
 impl Extent {
     pub(crate) fn add(&mut self, key: &Bytes) {
-        if self.count == 0 || *key < self.lowest {
-            self.lowest = key.clone();
+        self.add_many(key, key, 1);
+    }
+
+    pub(super) fn add_many(&mut self, lowest: &Bytes, highest: &Bytes, count: u64) {
+        if self.count == 0 || count > 0 && *lowest < self.lowest {
+            self.lowest = lowest.clone();
         }
-        if *key > self.highest {
-            self.highest = key.clone();
+        if *highest > self.highest {
+            self.highest = highest.clone();
         }
-        self.count += 1;
+        self.count += count;
     }
 }
 
@@ -207,7 +239,7 @@ impl Extent {
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     pub(crate) count: u32,
-    /// Keys in order, each with the number of changes before it. The first key is among them.
+    /// Keys in order, each with the number of changes before it. The first is the [start](Self::start).
     index: Vec<(Bytes, u32)>,
     index_bytes: usize,
     max_bytes: usize,
@@ -219,11 +251,11 @@ pub(crate) struct Census {
 }
 
 impl Census {
-    /// The index will take about `max_bytes` at most.
-    pub(crate) fn new(max_bytes: usize) -> Census {
+    /// The index will take about `max_bytes` at most, and has at most one key in `stride` rows.
+    pub(crate) fn new(max_bytes: usize, stride: usize) -> Census {
         Census {
             max_bytes,
-            stride: MIN_STRIDE,
+            stride: stride.max(MIN_STRIDE),
             ..Census::default()
         }
     }
@@ -258,7 +290,19 @@ impl Census {
         self.index_bytes = self.index.iter().map(|(key, _)| entry_bytes(key)).sum();
     }
 
-    pub(crate) fn first_key(&self) -> &Bytes {
+    /// Gives up the first and the last key, which may be long. A lower bound replaces the first.
+    pub(crate) fn take_extent(&mut self, start: Bytes) -> Extent {
+        self.index.shrink_to_fit();
+        self.index_bytes = self.index_bytes + start.len() - self.start().len();
+        Extent {
+            lowest: std::mem::replace(&mut self.index[0].0, start),
+            highest: std::mem::take(&mut self.last).into(),
+            count: self.count.into(),
+        }
+    }
+
+    /// The first key, or a lower bound from which a scan finds it first.
+    pub(crate) fn start(&self) -> &Bytes {
         &self.index[0].0
     }
 

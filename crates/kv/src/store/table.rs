@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::store::bulk_delete::{BulkDelete, Run};
+use crate::store::bulk_delete::{BulkDelete, Extent, Run};
 use crate::store::chain::Place;
 use crate::store::row::{Attached, Change, Changes, Keys, Latest, Layer, Leases, Row, Version};
 use crate::store::view::Bounds;
@@ -22,6 +22,8 @@ pub(crate) struct Table {
     pub(crate) attached: Layer<Attached>,
     /// The last bulk delete. The rows above came after its first run, and it holds those before that.
     pub(crate) bulk_delete: Option<Arc<BulkDelete>>,
+    /// The revision of the last run, and the keys that its runs have deleted.
+    pub(crate) deleted_in_bulk: (i64, Extent),
     /// The memory of all this, with that of the bulk delete.
     bytes: usize,
 }
@@ -78,6 +80,7 @@ impl Table {
     /// Moves all rows beneath a new bulk delete, which counts as at least `min_bytes`.
     pub(crate) fn seal(&mut self, run: Run, min_bytes: usize) {
         let mut bulk = BulkDelete::over(std::mem::take(self));
+        self.deleted_in_bulk = std::mem::take(&mut bulk.below.deleted_in_bulk);
         self.bytes = bulk.below.bytes + bulk.push(run, min_bytes);
         self.bulk_delete = Some(Arc::new(bulk));
     }
@@ -86,6 +89,14 @@ impl Table {
     pub(crate) fn extend_bulk_delete(&mut self, run: Run) {
         let bulk = self.bulk_delete.as_mut().expect("there is a bulk delete");
         self.bytes += Arc::make_mut(bulk).push(run, 0);
+    }
+
+    /// Notes the keys that the last run has deleted. The run itself keeps only bounds.
+    pub(crate) fn note_deleted(&mut self, revision: i64, keys: Extent) {
+        match &mut self.deleted_in_bulk {
+            (last, all) if *last == revision => all.add_many(&keys.lowest, &keys.highest, keys.count),
+            other => *other = (revision, keys),
+        }
     }
 
     /// The bulk deletes, newest first.

@@ -86,7 +86,7 @@ impl Outline {
 
     /// Adds the changes of a bulk delete, whose keys are in order.
     pub(crate) fn add_deletions(&mut self, (main, sub): Place, keys: &Census) {
-        let (mut low, mut first) = (keys.first_key(), 0);
+        let (mut low, mut first) = (keys.start(), 0);
         for number in (0..keys.count).step_by(BLOCK_CHANGES) {
             let (key, next) = keys.before_number(number);
             if *next > first {

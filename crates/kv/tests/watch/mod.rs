@@ -3,4 +3,4 @@
 
 mod directed;
 mod random;
-mod spans;
+pub mod spans;

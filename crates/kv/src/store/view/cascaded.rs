@@ -30,7 +30,7 @@ struct Cursor<'a> {
 impl<'a> Cascaded<'a> {
     /// `None` if the run is not a cascade.
     pub fn of(run: &'a Run, below: Layers<'a>) -> Option<Cascaded<'a>> {
-        let RunKind::Cascade { cascade, .. } = &run.kind else {
+        let RunKind::Cascade(cascade) = &run.kind else {
             return None;
         };
         Some(Cascaded {
@@ -117,7 +117,7 @@ impl<'a> Cascaded<'a> {
         name: &Bytes,
         latest: Option<Latest>,
     ) -> Result<Found<'a, Keys>, ReadError> {
-        let indexed = self.run.keys.before_key(name.max(self.run.keys.first_key()));
+        let indexed = self.run.keys.before_key(name.max(self.run.keys.start()));
         let is_near = |cursor: &Cursor<'_>| cursor.number >= indexed.1 && cursor.step.name <= *name;
         let near = self.cursor.take().filter(is_near);
         let mut cursor = near.map_or_else(|| self.seek(indexed), Ok)?;

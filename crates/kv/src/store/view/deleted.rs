@@ -59,10 +59,10 @@ impl<'a> Layers<'a> {
                 .next()
                 .is_some()
         };
-        let overlaps = |run: &Run| (Bound::Unbounded, end.clone()).contains(run.keys.first_key());
+        let overlaps = |run: &Run| (Bound::Unbounded, end.clone()).contains(run.keys.start());
         while let Some((Deleted { bulk, below, .. }, frozen)) = self.after_bulk_delete()
             && let Bound::Included(first) | Bound::Excluded(first) = start
-            && matches!(bulk.first_run().kind, RunKind::Range)
+            && bulk.has_only_ranges()
             && !bulk.next_run(0, first).is_some_and(overlaps)
             && !has_keys(self.active)
             && !frozen.is_some_and(has_keys)
@@ -262,17 +262,20 @@ impl<'a> Deleted<'a> {
 
     /// The keys of a run from this one on, with their rows if those were read to find them.
     fn keys_from(self, run: &Run, from: &Bytes) -> Result<Boxed<'a, (Bytes, Option<Latest>)>, ReadError> {
-        let (from, last) = (from.clone(), Bytes::copy_from_slice(run.keys.last_key()));
+        let (from, end, first) = (from.clone(), run.end.clone(), run.first);
+        let is_own = move |key: &Bytes, lease| !self.bulk.is_deleted_before(first, key, lease);
         if let RunKind::Lease(id) = run.kind {
-            let bounds = (Bound::Included((id, from)), Bound::Included((id, last)));
+            let bounds = (Bound::Included((id, from)), Bound::Excluded((id, end)));
             let rows = self.below.range::<Attached>(&bounds)?;
-            return Ok(Box::new(rows.map(|row| Ok((row?.key.1, None)))));
+            let own = rows.filter(move |row| row.as_ref().map_or(true, |row| is_own(&row.key.1, id)));
+            return Ok(Box::new(own.map(|row| Ok((row?.key.1, None)))));
         }
-        let bounds = (Bound::Included(from), Bound::Included(last));
+        let bounds = (Bound::Included(from), Bound::Excluded(end));
         let rows = self.below.rows::<Keys>(&bounds, Tombstones::Unplaced)?;
-        let if_deleted = |row: Found<'_, Keys>| {
+        let if_deleted = move |row: Found<'_, Keys>| {
             let latest = row.value()?;
-            Ok((!latest.is_tombstone()).then_some((row.key, Some(latest))))
+            let is_deleted = !latest.is_tombstone() && is_own(&row.key, latest.lease);
+            Ok(is_deleted.then_some((row.key, Some(latest))))
         };
         Ok(Box::new(
             rows.filter_map(move |row| row.and_then(if_deleted).transpose()),
