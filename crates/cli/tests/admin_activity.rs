@@ -524,7 +524,7 @@ async fn all_members_are_merged_and_no_leader_is_needed() {
             top["slow_requests"].to_string(),
             top["errors"].to_string().to_lowercase(),
         );
-        (slow.contains(r#"/first/stuck\", 1 bytes (cancelled)"#) && errors.contains("deadline")).then_some(())
+        (slow.contains(r#"/first/stuck\", 1 byte (cancelled)"#) && errors.contains("deadline")).then_some(())
     })
     .await;
     says(&run(server, "top"), &["Not included: n2", "Not included: n3"]);

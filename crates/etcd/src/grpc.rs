@@ -223,7 +223,12 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
                     .until(deadline),
             )
         });
-        let error = Status::from_header_map(response.headers());
+        let error = Status::from_header_map(response.headers()).map(|sent| {
+            // Only the original has the source that explains an unknown error.
+            let original = response.extensions().get::<Status>();
+            let unknown = original.filter(|status| status.code() == tonic::Code::Unknown);
+            unknown.cloned().unwrap_or(sent)
+        });
         attempt.end(error.as_ref().filter(|status| status.code() != tonic::Code::Ok));
         slow::check(&api, &caller, begun, uri.path(), error.as_ref());
         Ok(calls.response(call, response).map(AxumBody::new))

@@ -1,9 +1,11 @@
 //! Reports failed calls to the replica, which shows them in the admin API's `top`.
 
+use std::error::Error;
+
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
 use quorate_replica::Caller;
-use tonic::Status;
+use tonic::{Code, Status};
 
 /// Finds the first key in the bytes of a request.
 pub(crate) type FindKey = fn(Bytes) -> Option<Bytes>;
@@ -66,6 +68,9 @@ pub(crate) fn record(handles: &Handles, caller: &Caller, status: &Status) {
 fn text(status: &Status) -> &str {
     if status.message().starts_with("etcdserver: ") {
         status.message()
+    } else if status.code() == Code::Unknown && status.source().is_some() {
+        // This is how tonic reports a broken request stream. Our own errors have no source.
+        "the connection was closed during the call"
     } else {
         status.code().description()
     }
@@ -108,3 +113,15 @@ impl HasKey for pb::TxnRequest {
 }
 
 use crate::handles::Handles;
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_closed_connection_is_not_an_unknown_error() {
+        let broken = Status::from_error(std::io::Error::from(std::io::ErrorKind::BrokenPipe).into());
+        assert_eq!(text(&broken), "the connection was closed during the call");
+        assert_eq!(text(&Status::unknown("secret")), "Unknown error");
+    }
+}

@@ -88,7 +88,8 @@ pub(super) fn range(range: pb::RangeRequest) -> String {
 }
 
 pub(super) fn put(put: pb::PutRequest) -> String {
-    format!("put {}, {} bytes", key(&put.key), put.value.len())
+    let unit = if put.value.len() == 1 { "byte" } else { "bytes" };
+    format!("put {}, {} {unit}", key(&put.key), put.value.len())
 }
 
 pub(super) fn delete(delete: pb::DeleteRangeRequest) -> String {
