@@ -130,27 +130,6 @@ fn rows_remain_for_backups_older_members_and_a_commit_that_waits_for_space() {
 }
 
 #[test]
-fn compacted_values_are_not_sent() {
-    let (disk, secret) = (MemDisk::default(), "a former secret");
-    let mut kv = open(&disk, 1 << 20);
-    for (step, value) in [(1, secret), (2, ""), (1, "")] {
-        for n in (0..300).step_by(step) {
-            apply(&mut kv, &Command::Put(put(format!("{n}"), value))).unwrap();
-            apply(
-                &mut kv,
-                &Command::Put(put(format!("{n}/{step}/{}", value.len()), "kept")),
-            )
-            .unwrap();
-        }
-        run(&mut kv, &mut None, &Step::Compact);
-        jobs(&mut kv, true);
-    }
-    let has_secret = |bytes: &[u8]| bytes.windows(secret.len()).any(|it| it == secret.as_bytes());
-    assert!(has_secret(&disk.files()["store"]));
-    assert!(!has_secret(&read(kv.snapshot_for_peer().unwrap())));
-}
-
-#[test]
 fn flushes_continue_during_a_step_of_a_scrub() {
     let mut kv = open(&MemDisk::default(), 1 << 20);
     let scrubber = kv.scrubber();

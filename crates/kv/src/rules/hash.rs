@@ -130,7 +130,12 @@ fn hash_changes(reader: Reader<'_>, revision: i64, mut sums: Option<&mut Sums>) 
             }
             hash = crc32c_append(hash, &version.value);
             if let Some(sums) = &mut sums {
-                sums.insert(*place, len, before, hash);
+                sums.insert(
+                    *place,
+                    len,
+                    before,
+                    hash ^ mask([version.create, version.version, version.lease]),
+                );
             }
             value_len += len;
         }
@@ -237,15 +242,24 @@ fn fold_current(reader: Reader<'_>, sums: &Sums, mut hash: u32) -> Result<u32, R
                 Some(known) => known,
                 None => {
                     value.clear();
-                    reader.version(latest.at)?.put_fields(&mut value);
-                    (crc32c_append(before, &value), value.len())
+                    let version = reader.version(latest.at)?;
+                    version.put_fields(&mut value);
+                    let mask = mask([version.create, version.version, version.lease]);
+                    (crc32c_append(before, &value) ^ mask, value.len())
                 }
             };
+            let after = after ^ mask([latest.create, latest.version, latest.lease]);
             hash = fold_lengths(after, key.len(), len);
         }
         Ok(ControlFlow::Continue(()))
     })?;
     Ok(hash)
+}
+
+/// A row of the index repeats these numbers of its version. Both masks enter the hash, and cancel out unless the index is
+/// wrong. So an intact store has the same hash as in earlier releases.
+fn mask(numbers: [i64; 3]) -> u32 {
+    crc32c::crc32c(numbers.map(i64::to_le_bytes).as_flattened())
 }
 
 fn fold_table<R: Row>(reader: Reader<'_>, tag: u8, mut hash: u32) -> Result<u32, ReadError> {

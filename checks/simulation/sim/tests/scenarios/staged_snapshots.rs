@@ -4,18 +4,12 @@
 use std::io::Read;
 
 use bytes::Bytes;
+use crc32c::crc32c;
 use quorate_node::Staging;
 use quorate_node::event::{Event, StageOp};
 use quorate_node::staging::StagingReader;
 use quorate_sim::disk::{Blow, SimDisk};
 use quorate_sim::rng::Rng;
-
-/// CRC32C, one bit at a time.
-fn crc32c(bytes: &[u8]) -> u32 {
-    let bit = |crc: u32| (crc >> 1) ^ (0x82f6_3b78 * (crc & 1));
-    let byte = |crc: u32, byte: &u8| (0..8).fold(crc ^ u32::from(*byte), |crc, _| bit(crc));
-    !bytes.iter().fold(!0, byte)
-}
 
 #[test]
 fn pages_of_a_failed_sync_are_written_again_before_they_count() {

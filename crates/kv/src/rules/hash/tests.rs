@@ -267,7 +267,7 @@ fn the_digest_covers_every_version_that_can_be_read() {
 fn the_digest_covers_which_version_of_a_key_is_current() {
     let mut variants = Variants::new();
     variants.edit::<Keys>("the latest change", &KEY, |latest| {
-        // The rest repeats that change, and a restore builds it again.
+        // The chain depends on when a member has compacted.
         let Latest {
             at,
             create: _,
@@ -279,6 +279,11 @@ fn the_digest_covers_which_version_of_a_key_is_current() {
         *at = PAST;
     });
     variants.edit::<Keys>("another key's long value", &KEY, |latest| latest.at = (5, 0));
+    for key in [KEY, "long".into()] {
+        variants.edit::<Keys>("the create revision", &key, |latest| latest.create += 1);
+        variants.edit::<Keys>("the version", &key, |latest| latest.version += 1);
+        variants.edit::<Keys>("the lease", &key, |latest| latest.lease += 1);
+    }
     variants.edit::<Keys>("the existence", &KEY, |latest| latest.version = 0);
     variants.relocate::<Keys>(&"long".into(), &["longer".into()]);
 }

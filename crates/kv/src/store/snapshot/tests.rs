@@ -126,6 +126,22 @@ fn a_source_reports_any_wrong_page_as_its_own_damage() {
 }
 
 #[test]
+fn what_a_page_holds_after_its_rows_is_not_sent() {
+    let kv = source(|_| {});
+    let (clean, file) = (stream(&kv).unwrap(), kv.store.file.backend.file());
+    for record in records(&clean)
+        .iter()
+        .filter(|it| matches!(it[0], record::SYSTEM | record::DATA))
+    {
+        let (head, mut page) = (Head::decode(record).unwrap(), record[Head::BYTES..].to_vec());
+        assert!((head.len as u64) < BLOCK << head.order || !page.ends_with(&[0; 16]));
+        page.resize((BLOCK << head.order) as usize, b'x');
+        file.write_at(head.block * BLOCK, &page).unwrap();
+    }
+    assert!(stream(&kv).unwrap() == clean);
+}
+
+#[test]
 fn an_unknown_format_of_the_engine_is_sent_by_rows() {
     let kv = source(|_| {});
     let (file, mut header) = (kv.store.file.backend.file(), [0; 320]);
