@@ -4,6 +4,7 @@
 mod directory;
 mod lock;
 mod real;
+mod release;
 
 use std::ffi::OsString;
 use std::fmt::Debug;

@@ -6,13 +6,12 @@ use std::io::{self, IoSlice};
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 use std::sync::Arc;
-use std::thread;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use quorate_base::{Disk, DiskFile};
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, renameat, statat, unlinkat};
 
-use super::{Directory, FileId};
+use super::{Directory, FileId, release};
 
 /// The unit of [`MetadataExt::blocks`], whatever the file system's own block size is.
 pub(super) const STAT_BLOCK: u64 = 512;
@@ -22,17 +21,26 @@ const MAX_PARTS: usize = 1024;
 /// one folio of its size, and then visits all blocks of that folio for every later write and sync within it.
 const ZEROS_AT_ONCE: usize = 32 << 10;
 
-/// The space of a deleted file is freed in pieces of this size, with this pause after each: some 200 MB a
-/// second.
-const RELEASED_AT_ONCE: u64 = 1 << 20;
-const RELEASE_PAUSE: Duration = Duration::from_millis(5);
-
 /// A directory of the file system as a [`Disk`]. On btrfs it creates files with the attribute `C`
 /// (`chattr`), so that they are overwritten in place and not compressed.
 #[derive(Debug)]
 pub(super) struct OpenDirectory {
     /// Kept open: this is what [`Disk::sync_dir`] syncs.
     handle: File,
+    quota: Arc<Quota>,
+}
+
+/// Whether a write has exceeded a disk quota, which the file system's free space does not show.
+#[derive(Debug, Default)]
+struct Quota(AtomicBool);
+
+impl Quota {
+    fn note(&self, error: impl Into<io::Error>) -> io::Error {
+        let error = error.into();
+        self.0
+            .fetch_or(error.kind() == io::ErrorKind::QuotaExceeded, SeqCst);
+        error
+    }
 }
 
 /// Whether nothing exists at this path. The last ancestor of a relative path is empty and means the current
@@ -106,7 +114,20 @@ impl OpenDirectory {
             }
         }
         let handle = File::open(dir)?;
-        Ok(OpenDirectory { handle })
+        Ok(OpenDirectory {
+            handle,
+            quota: Arc::default(),
+        })
+    }
+
+    /// Runs a call that removes or replaces a file. If space is short, the caller gets that of the file at once.
+    fn unlink(&self, name: &str, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+        let path = Path::new(plain(name)?);
+        if self.quota.0.load(SeqCst) {
+            call()
+        } else {
+            release::after(&self.handle, path, call)
+        }
     }
 }
 
@@ -120,13 +141,14 @@ impl Directory for OpenDirectory {
         let mut flags = OFlags::RDWR | OFlags::CLOEXEC;
         flags.set(OFlags::CREATE, create);
         let mode = Mode::RUSR | Mode::WUSR;
-        let file = rustix::io::retry_on_intr(|| openat(&self.handle, name, flags, mode))?;
+        let file = rustix::io::retry_on_intr(|| openat(&self.handle, name, flags, mode))
+            .map_err(|error| self.quota.note(error))?;
         let file = make_private(file.into())?;
         #[cfg(target_os = "linux")]
         if create && let Err(error) = disable_copy_on_write(&file) {
             tracing::warn!(%error, name, "cannot disable copy-on-write: a full disk may stop this node");
         }
-        Ok(Arc::new(OpenFile(file)))
+        Ok(Arc::new(OpenFile(file, self.quota.clone())))
     }
 }
 
@@ -169,11 +191,11 @@ impl Disk for OpenDirectory {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        Ok(renameat(&self.handle, plain(from)?, &self.handle, plain(to)?)?)
+        self.unlink(to, || Ok(renameat(&self.handle, plain(from)?, &self.handle, to)?))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        Ok(unlinkat(&self.handle, plain(name)?, AtFlags::empty())?)
+        self.unlink(name, || Ok(unlinkat(&self.handle, name, AtFlags::empty())?))
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -182,7 +204,7 @@ impl Disk for OpenDirectory {
 }
 
 #[derive(Debug)]
-struct OpenFile(File);
+struct OpenFile(File, Arc<Quota>);
 
 impl super::File for OpenFile {
     fn id(&self) -> io::Result<FileId> {
@@ -222,12 +244,13 @@ impl DiskFile for OpenFile {
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+        let write = |at, part| self.0.write_all_at(part, at).map_err(|error| self.1.note(error));
         // Comparing slices is much faster than testing each byte.
         if data.len() <= ZEROS_AT_ONCE || data[0] != 0 || data[1..] != data[..data.len() - 1] {
-            return self.0.write_all_at(data, offset);
+            return write(offset, data);
         }
         let mut parts = (offset..).step_by(ZEROS_AT_ONCE).zip(data.chunks(ZEROS_AT_ONCE));
-        parts.try_for_each(|(at, part)| self.0.write_all_at(part, at))
+        parts.try_for_each(|(at, part)| write(at, part))
     }
 
     fn write_vectored_at(&self, offset: u64, parts: &[IoSlice<'_>]) -> io::Result<()> {
@@ -245,7 +268,7 @@ impl DiskFile for OpenFile {
                     at += written as u64;
                 }
                 Err(rustix::io::Errno::INTR) => {}
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(self.1.note(error)),
             }
         }
         Ok(())
@@ -258,7 +281,7 @@ impl DiskFile for OpenFile {
         let done = retry_on_intr(|| fallocate(&self.0, FallocateFlags::empty(), offset, len));
         done.map_err(|error| match error {
             Errno::OPNOTSUPP | Errno::NOSYS | Errno::INVAL => io::ErrorKind::Unsupported.into(),
-            error => error.into(),
+            error => self.1.note(error),
         })
     }
 
@@ -277,28 +300,7 @@ impl DiskFile for OpenFile {
     }
 
     fn release(&self) {
-        let unnamed = self.0.metadata().is_ok_and(|about| about.nlink() == 0);
-        if let Ok(file) = self.0.try_clone()
-            && unnamed
-        {
-            // If no thread can be started, closing the file frees its space at once.
-            let _ = thread::Builder::new()
-                .name("quorate-release".into())
-                .spawn(move || shrink(&file));
-        }
-    }
-}
-
-/// Truncates a deleted file step by step. A file system may discard freed blocks on its device (TRIM), and
-/// syncs wait for that: for several hundred milliseconds if a long file is freed at once.
-fn shrink(file: &File) {
-    let mut len = file.metadata().map_or(0, |about| about.len());
-    while len > 0 {
-        len = len.saturating_sub(RELEASED_AT_ONCE);
-        if file.set_len(len).is_err() {
-            return;
-        }
-        thread::sleep(RELEASE_PAUSE);
+        release::unused(&self.0);
     }
 }
 

@@ -6,8 +6,10 @@ use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 
+use rustix::fs::CWD;
+
 use super::directory::{OpenDirectory, STAT_BLOCK};
-use super::{Directory, FileSystem, Lock, Metadata};
+use super::{Directory, FileSystem, Lock, Metadata, release};
 
 pub(super) struct RealFileSystem;
 
@@ -43,11 +45,11 @@ impl FileSystem for RealFileSystem {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        fs::rename(from, to)
+        release::after(CWD, to, || fs::rename(from, to))
     }
 
     fn remove_file(&self, path: &Path) -> io::Result<()> {
-        fs::remove_file(path)
+        release::after(CWD, path, || fs::remove_file(path))
     }
 
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
