@@ -66,6 +66,7 @@ mod tests {
     fn rows(file: &[u8], bucket: &str) -> io::Result<Rows> {
         Reader::open(Cursor::new(file))?
             .rows(bucket.as_bytes())?
+            .map(|row| row.map(|(key, value)| (key.into(), value.into())))
             .collect()
     }
 
@@ -85,6 +86,20 @@ mod tests {
         assert_eq!(rows(&file, "few").unwrap(), few);
         assert_eq!(rows(&file, "none").unwrap(), Rows::new());
         assert_eq!(rows(&file, "absent").unwrap(), Rows::new());
+    }
+
+    #[test]
+    fn long_values_need_little_padding() {
+        for len in [1400, 2100, 4096, 10_000] {
+            let long = Rows::from_iter((0..=255).map(|n| (vec![n], vec![n; len])));
+            let file = file(&[("key", long.clone())]);
+            assert!(
+                file.len() < long.len() * len * 11 / 10 + 6 * PAGE,
+                "{len}: {}",
+                file.len()
+            );
+            assert_eq!(rows(&file, "key").unwrap(), long);
+        }
     }
 
     #[test]

@@ -98,9 +98,9 @@ pub(super) fn marker_row(main: i64) -> (Vec<u8>, Vec<u8>) {
 }
 
 /// Reads a row of the bucket `key`.
-pub(super) fn parse_event(key: &[u8], value: &[u8]) -> Option<Event> {
+pub(super) fn parse_event(key: &[u8], value: &Bytes) -> Option<Event> {
     let (main, sub, kind) = parse_revision(key)?;
-    let kv = mvccpb::KeyValue::decode(Bytes::copy_from_slice(value)).ok()?;
+    let kv = mvccpb::KeyValue::decode(value.clone()).ok()?;
     let kv = match kind {
         EventKind::Put => KeyValue {
             key: kv.key,
@@ -151,6 +151,7 @@ mod tests {
                 prev_kv: None,
             };
             let (key, value) = event_row(event.clone());
+            let value = Bytes::from(value);
             assert_eq!(parse_event(&key, &value), Some(event));
             assert_eq!(parse_event(&key[1..], &value), None);
         }

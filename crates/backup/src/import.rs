@@ -1,9 +1,10 @@
 //! Reads a snapshot, or the database in a data directory of etcd, and makes a new member's data directory
 //! from it.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::hash::{BuildHasher, RandomState};
+use std::io::{self, Read, Seek, SeekFrom};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -74,12 +75,11 @@ pub enum SnapshotError {
 /// A snapshot, or the data directory of a member of etcd.
 pub struct Snapshot {
     path: PathBuf,
-    reader: Reader<BufReader<File>>,
+    reader: Reader<File>,
     newer: Newer,
     progress: Option<Progress>,
     unstarted: Option<Founding>,
-    /// The result of reading the whole database, and the bytes of its keys and values.
-    scanned: Option<(Summary, u64)>,
+    scanned: Option<Scanned>,
     /// How many of the scanned keys are rows of ZooKeeper and Consul clients.
     pub(crate) reserved_keys: usize,
     /// The last revision marker that was left out of the store.
@@ -87,6 +87,16 @@ pub struct Snapshot {
     warnings: Vec<String>,
     /// The operator prefers a doubtful ZooKeeper tree to no restore.
     accepts_damaged_tree: bool,
+}
+
+/// The result of reading the whole database.
+#[derive(Clone, Copy)]
+struct Scanned {
+    revision: i64,
+    compacted: i64,
+    changes: u64,
+    /// The bytes of all keys and values.
+    bytes: u64,
 }
 
 /// Gets how many changes of keys are restored, and how many there are.
@@ -171,7 +181,7 @@ impl Snapshot {
                 return Err(failed(damage(&mut file)));
             }
         }
-        let reader = Reader::open(BufReader::new(file)).map_err(failed)?;
+        let reader = Reader::open(file).map_err(failed)?;
         Ok(Snapshot {
             path: path.to_owned(),
             reader,
@@ -272,7 +282,7 @@ impl Snapshot {
     }
 
     fn read_log(&mut self, wal_dir: &Path) -> io::Result<Rest> {
-        let file = self.reader.file().get_ref();
+        let file = self.reader.file();
         if flock(file, FlockOperation::NonBlockingLockShared).is_err() {
             return Err(invalid("etcd is still using this directory: stop it first"));
         }
@@ -294,7 +304,7 @@ impl Snapshot {
     /// # Errors
     /// If something in the file is not as etcd writes it.
     pub fn summary(&mut self) -> Result<Summary, SnapshotError> {
-        Ok(self.scan()?.0)
+        self.summarize().map_err(|source| self.failed(source))
     }
 
     /// Checks everything that [`restore`](Snapshot::restore) will read. Returns the bytes of all keys and
@@ -307,55 +317,75 @@ impl Snapshot {
             let checked = requests.iter().try_for_each(replay::check_request);
             checked.map_err(|source| self.failed(source))?;
         }
-        Ok(self.scan()?.1)
+        Ok(self.scanned()?.bytes)
     }
 
-    fn scan(&mut self) -> Result<(Summary, u64), SnapshotError> {
-        let scanned = match self.scanned.take() {
-            Some(scanned) => scanned,
-            None => self.summarize().map_err(|source| self.failed(source))?,
+    fn scanned(&mut self) -> Result<Scanned, SnapshotError> {
+        let scanned = self.scanned.map_or_else(|| self.scan(|_| {}, |_| {}), Ok);
+        scanned.map_err(|source| self.failed(source))
+    }
+
+    /// Reads and decodes everything, in constant memory. `each_field` gets every bucket name, key and value.
+    fn scan(
+        &mut self,
+        mut each_field: impl FnMut(&[u8]),
+        mut each_event: impl FnMut(&Event),
+    ) -> io::Result<Scanned> {
+        let compacted = contents(&mut self.reader)?.compacted;
+        let mut scanned = Scanned {
+            revision: compacted.max(1),
+            compacted,
+            changes: 0,
+            bytes: 0,
         };
-        Ok(self.scanned.insert(scanned).clone())
-    }
-
-    fn summarize(&mut self) -> io::Result<(Summary, u64)> {
-        let (contents, version) = (contents(&mut self.reader)?, self.text(META, STORAGE_VERSION)?);
-        let mut hash = 0;
-        let mut keys = HashSet::new();
-        let mut revision = contents.compacted.max(1);
-        let (mut changes, mut bytes) = (0, 0);
         for bucket in self.reader.buckets()? {
-            hash = crc32c::crc32c_append(hash, &bucket);
+            each_field(&bucket);
             let has_events = bucket == KEYS.as_bytes();
             for row in self.reader.rows(&bucket)? {
                 let (key, value) = row?;
-                hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, &key), &value);
+                each_field(&key);
+                each_field(&value);
                 if has_events {
-                    changes += 1;
                     let event = event(&key, &value)?;
-                    revision = revision.max(event.kv.mod_revision);
-                    bytes += (event.kv.key.len() + event.kv.value.len()) as u64;
-                    match event.kind {
-                        EventKind::Put => keys.insert(event.kv.key),
-                        EventKind::Delete => keys.remove(&event.kv.key),
-                    };
+                    scanned.changes += 1;
+                    scanned.revision = scanned.revision.max(event.kv.mod_revision);
+                    scanned.bytes += (event.kv.key.len() + event.kv.value.len()) as u64;
+                    each_event(&event);
                 }
             }
         }
-        self.reserved_keys = keys
-            .iter()
-            .filter(|key| quorate_kv::reserved::is_key(key))
-            .count();
-        let summary = Summary {
-            hash,
-            revision,
-            compacted: contents.compacted,
-            keys: keys.len(),
-            changes,
-            size: self.reader.len(),
-            version,
+        self.scanned = Some(scanned);
+        Ok(scanned)
+    }
+
+    fn summarize(&mut self) -> io::Result<Summary> {
+        let mut hash = 0;
+        // The keys are only counted, so fingerprints of 128 bits stand in for them.
+        let hashers = [RandomState::new(), RandomState::new()];
+        let (mut ordinary, mut reserved) = (BTreeSet::new(), BTreeSet::new());
+        let count = |Event { kind, kv, .. }: &Event| {
+            let keys = if quorate_kv::reserved::is_key(&kv.key) {
+                &mut reserved
+            } else {
+                &mut ordinary
+            };
+            let fingerprint = hashers.each_ref().map(|hasher| hasher.hash_one(&kv.key));
+            match kind {
+                EventKind::Put => keys.insert(fingerprint),
+                EventKind::Delete => keys.remove(&fingerprint),
+            };
         };
-        Ok((summary, bytes))
+        let scanned = self.scan(|field| hash = crc32c::crc32c_append(hash, field), count)?;
+        self.reserved_keys = reserved.len();
+        Ok(Summary {
+            hash,
+            revision: scanned.revision,
+            compacted: scanned.compacted,
+            keys: ordinary.len() + reserved.len(),
+            changes: scanned.changes,
+            size: self.reader.len(),
+            version: self.text(META, STORAGE_VERSION)?,
+        })
     }
 
     /// A value in a small bucket; empty if the key is absent.
@@ -380,12 +410,13 @@ impl Snapshot {
     /// # Errors
     /// If the snapshot is damaged, the moment is not saved, or the directory cannot be made.
     pub fn restore(&mut self, config: &dyn NodeConfigSource, bump: Bump) -> Result<Restored, SnapshotError> {
-        let summary = self.summary()?;
-        if summary.revision > MAX_REVISION - bump.revisions {
+        // A damaged snapshot is refused before anything is created.
+        let scanned = self.scanned()?;
+        if scanned.revision > MAX_REVISION - bump.revisions {
             return Err(self.failed(invalid("its revisions are too large")));
         }
         let mut contents = contents(&mut self.reader).map_err(|source| self.failed(source))?;
-        contents.revision = summary.revision;
+        contents.revision = scanned.revision;
         let config = config.node_config();
         let options = Options::of_member(config.id.0);
         let mut revision = contents.revision;
@@ -401,7 +432,7 @@ impl Snapshot {
                     .iter_mut()
                     .for_each(|lease| lease.grant = quorate::Index::ZERO);
             }
-            let mut replay = self.create(disk.clone(), &options, &contents, summary.changes)?;
+            let mut replay = self.create(disk.clone(), &options, &contents, scanned.changes)?;
             match &mut self.newer {
                 Newer::Nothing => {}
                 Newer::Archive(apply) => apply(&mut replay, &*disk)?,
@@ -515,8 +546,8 @@ impl Snapshot {
             }
             *marker = (event.kind == EventKind::Put).then_some(Marker {
                 revision: at.0,
-                key,
-                value,
+                key: key.into(),
+                value: value.into(),
             });
             Ok(None)
         });
@@ -530,7 +561,7 @@ impl Snapshot {
 fn has_checksum(file: &mut File, len: u64) -> io::Result<bool> {
     file.seek(SeekFrom::Start(0))?;
     let mut digest = digest::Context::new(&digest::SHA256);
-    let mut buffer = vec![0; 1 << 20];
+    let mut buffer = vec![0; 128 << 10];
     let mut rest = file.take(len);
     loop {
         match rest.read(&mut buffer)? {
@@ -552,7 +583,7 @@ fn damage(file: &mut File) -> io::Error {
 }
 
 fn first_damage(file: &mut File) -> io::Result<()> {
-    let mut reader = Reader::open(BufReader::new(file))?;
+    let mut reader = Reader::open(file)?;
     for bucket in reader.buckets()? {
         for row in reader.rows(&bucket)? {
             row?;
@@ -570,7 +601,7 @@ fn contents<R: Read + Seek>(reader: &mut Reader<R>) -> io::Result<Contents> {
     };
     for row in reader.rows(META.as_bytes())? {
         let (key, value) = row?;
-        let number = |value: Vec<u8>| value.try_into().map(u64::from_be_bytes);
+        let number = |value: Bytes| value[..].try_into().map(u64::from_be_bytes);
         if key == APPLIED_INDEX {
             let index = number(value).map_err(|_| unreadable("applied index"))?;
             contents.applied.index = quorate::Index(index);
@@ -608,9 +639,9 @@ fn auth<R: Read + Seek>(reader: &mut Reader<R>) -> io::Result<AuthState> {
     for row in reader.rows(AUTH.as_bytes())? {
         let (key, value) = row?;
         if key == AUTH_ENABLED {
-            auth.enabled = value == [1];
+            auth.enabled = value[..] == [1];
         } else if key == AUTH_REVISION {
-            let revision = value.try_into().map_err(|_| unreadable("auth revision"))?;
+            let revision = value[..].try_into().map_err(|_| unreadable("auth revision"))?;
             auth.revision = u64::from_be_bytes(revision);
         }
     }
@@ -634,6 +665,6 @@ fn drop_empty_key_permissions(auth: &mut AuthState) {
     }
 }
 
-fn event(key: &[u8], value: &[u8]) -> io::Result<Event> {
+fn event(key: &[u8], value: &Bytes) -> io::Result<Event> {
     parse_event(key, value).ok_or_else(|| unreadable("key change"))
 }

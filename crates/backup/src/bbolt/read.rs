@@ -2,6 +2,8 @@
 
 use std::io::{self, Read, Seek, SeekFrom};
 
+use bytes::Bytes;
+
 use super::*;
 
 /// No tree that fits on a disk is deeper.
@@ -60,7 +62,7 @@ impl<R: Read + Seek> Reader<R> {
     }
 
     /// The names of the buckets, in order.
-    pub fn buckets(&mut self) -> io::Result<Vec<Vec<u8>>> {
+    pub fn buckets(&mut self) -> io::Result<Vec<Bytes>> {
         self.tree(self.tree.root)?.map(|row| Ok(row?.0)).collect()
     }
 
@@ -81,7 +83,7 @@ impl<R: Read + Seek> Reader<R> {
             0 => {
                 let page = header
                     .get(BUCKET_HEADER..)
-                    .and_then(|page| Page::new(page.to_vec()));
+                    .and_then(|page| Page::new(header.slice_ref(page)));
                 let page = page.ok_or_else(|| invalid("a bucket is corrupt"))?;
                 Ok(Rows::of(self, vec![(page, 0)]))
             }
@@ -109,12 +111,13 @@ impl<R: Read + Seek> Reader<R> {
         if u64_at(&bytes, 0)? != id || id + more >= pages || (1 + more) * page_size > MAX_PAGE {
             return Err(damaged());
         }
-        (&mut self.file).take(more * page_size).read_to_end(&mut bytes)?;
-        Page::new(bytes).ok_or_else(damaged)
+        bytes.resize(((1 + more) * page_size) as usize, 0);
+        self.file.read_exact(&mut bytes[page_size as usize..])?;
+        Page::new(bytes.into()).ok_or_else(damaged)
     }
 }
 
-/// The rows of a tree, in order.
+/// The rows of a tree, in order. A key or value keeps its whole page in memory.
 pub(in super::super) struct Rows<'a, R> {
     reader: &'a mut Reader<R>,
     /// The pages from the root down, each with the element that comes next.
@@ -129,7 +132,7 @@ impl<'a, R: Read + Seek> Rows<'a, R> {
         Rows { reader, path, unread }
     }
 
-    fn find(&mut self) -> io::Result<Option<(Vec<u8>, Vec<u8>)>> {
+    fn find(&mut self) -> io::Result<Option<(Bytes, Bytes)>> {
         while let depth @ 1.. = self.path.len() {
             let (page, next) = &mut self.path[depth - 1];
             let index = *next;
@@ -157,7 +160,7 @@ impl<'a, R: Read + Seek> Rows<'a, R> {
 }
 
 impl<R: Read + Seek> Iterator for Rows<'_, R> {
-    type Item = io::Result<(Vec<u8>, Vec<u8>)>;
+    type Item = io::Result<(Bytes, Bytes)>;
 
     fn next(&mut self) -> Option<Self::Item> {
         let found = self.find();
@@ -171,30 +174,28 @@ impl<R: Read + Seek> Iterator for Rows<'_, R> {
 struct Page {
     kind: u16,
     count: usize,
-    bytes: Vec<u8>,
+    bytes: Bytes,
 }
 
 impl Page {
-    fn new(bytes: Vec<u8>) -> Option<Page> {
+    fn new(bytes: Bytes) -> Option<Page> {
         let word = |at: usize| Some(u16::from_le_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
         let (kind, count) = (word(8)?, usize::from(word(10)?));
         (PAGE_HEADER + count * ELEMENT <= bytes.len()).then_some(Page { kind, count, bytes })
     }
 
     /// The key and value of an element of a leaf.
-    fn row(&self, index: usize) -> io::Result<(Vec<u8>, Vec<u8>)> {
+    fn row(&self, index: usize) -> io::Result<(Bytes, Bytes)> {
         let at = PAGE_HEADER + index * ELEMENT;
         let word = |n: usize| Ok::<_, io::Error>(u32_at(&self.bytes, at + n * 4)? as usize);
         let key = at + word(1)?;
         let value = key + word(2)?;
         let end = value + word(3)?;
-        match (self.bytes.get(key..value), self.bytes.get(value..end)) {
-            (Some(key), Some(value)) => Ok((key.to_vec(), value.to_vec())),
-            _ => Err(invalid(&format!(
-                "an element extends past the end of page {}",
-                u64_at(&self.bytes, 0)?
-            ))),
+        if end > self.bytes.len() {
+            let id = u64_at(&self.bytes, 0)?;
+            return Err(invalid(&format!("an element extends past the end of page {id}")));
         }
+        Ok((self.bytes.slice(key..value), self.bytes.slice(value..end)))
     }
 }
 

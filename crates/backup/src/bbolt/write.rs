@@ -8,6 +8,10 @@ use super::*;
 /// The first pages: two copies of the meta page, and an empty list of free pages.
 const FIRST: u64 = 3;
 
+/// A leaf grows by overflow pages until its padding is at most one part in this many. Otherwise a snapshot of 4 KiB
+/// values would be one third padding, which every backup and restore has to hash.
+const PADDING_SHARE: usize = 16;
+
 /// Where things will be in a file.
 #[derive(Clone, Copy, Debug)]
 pub(in super::super) struct Layout {
@@ -193,7 +197,7 @@ impl Tree {
         if self.levels.len() == level {
             self.levels.push(Level::default());
         }
-        if !self.levels[level].has_room(key.len() + value.len()) {
+        if !self.levels[level].has_room(key.len() + value.len(), level == 0) {
             self.write(pages, level)?;
         }
         let level = &mut self.levels[level];
@@ -234,9 +238,10 @@ impl Tree {
 impl Level {
     /// Whether another element fits. A page has at least two, so that every level is shorter than the one
     /// below.
-    fn has_room(&self, len: usize) -> bool {
+    fn has_room(&self, len: usize, is_leaf: bool) -> bool {
         let used = PAGE_HEADER + self.elements.len() * ELEMENT + self.data.len();
-        self.elements.len() < 2 || used + ELEMENT + len <= PAGE
+        let padding = used.next_multiple_of(PAGE) - used;
+        self.elements.len() < 2 || ELEMENT + len <= padding || (is_leaf && padding > used / PADDING_SHARE)
     }
 
     /// Writes the page and begins an empty one. Returns its id and its first key.

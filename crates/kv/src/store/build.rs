@@ -24,6 +24,8 @@ use crate::types::{Alarm, Event, EventKind, Lease};
 
 /// Rows of `keys` wait over several commits until they take this much, so that more of them share a page.
 const KEYS_BYTES: usize = 8 << 20;
+/// redb writes the pages of a commit out of order. They reach the file in long runs only if the write buffer holds them all.
+const MAX_COMMIT_BYTES: usize = 2 << 20;
 
 /// What a store holds besides its keys.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -180,7 +182,7 @@ impl<'a> Builder<'a> {
     }
 
     fn commit_if_due(&mut self) -> io::Result<()> {
-        if self.rows.bytes() + self.key_bytes >= commit_bytes(&self.options) {
+        if self.rows.bytes() + self.key_bytes >= commit_bytes(&self.options).min(MAX_COMMIT_BYTES) {
             self.commit(false)?;
         }
         Ok(())

@@ -44,8 +44,9 @@ mod backup {
         assert!(reader.len() <= file.len() as u64);
         let mut database = Database::new();
         for name in reader.buckets()? {
-            let rows = reader.rows(&name)?.collect::<io::Result<_>>()?;
-            database.insert(name, rows);
+            let rows = reader.rows(&name)?;
+            let rows = rows.map(|row| row.map(|(key, value)| (key.into(), value.into())));
+            database.insert(name.to_vec(), rows.collect::<io::Result<_>>()?);
         }
         Ok(database)
     }
