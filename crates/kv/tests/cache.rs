@@ -6,11 +6,11 @@ use quorate_base::StateMachine;
 use quorate_kv::*;
 use quorate_testkit::disk::{Fault, MemDisk};
 
-use crate::support::{all_keys, apply, assert_intact, jobs, put};
+use crate::support::{all_keys, apply, assert_intact, jobs, put, read};
 
 fn options() -> Options {
     Options {
-        cache_bytes: 256 << 10,
+        cache_bytes: 64 << 10,
         slack_bytes: 1 << 20,
         ..Options::default()
     }
@@ -26,8 +26,9 @@ fn write(kv: &mut Kv, keys: usize, bytes: usize) {
 fn filled() -> (MemDisk, Kv) {
     let disk = MemDisk::default();
     let mut kv = Kv::open(disk.shared(), options()).unwrap();
-    for _ in 0..2 {
-        write(&mut kv, 40, 3500);
+    let _postpones_the_release = kv.read_view();
+    for _ in 0..4 {
+        write(&mut kv, 18, 3500);
         jobs(&mut kv, true);
     }
     write(&mut kv, 1, 10);
@@ -74,12 +75,18 @@ fn a_reader_of_any_age_postpones_the_release() {
 }
 
 #[test]
-fn reads_and_scrubs_work_before_the_job_runs() {
+fn reads_scrubs_and_copies_work_before_the_job_runs() {
     let (_, mut kv) = filled();
-    let job = kv.job(true).unwrap();
-    assert_eq!(kv.hash(), filled().1.hash());
+    kv.level(7);
+    let (hash, job) = (kv.hash().unwrap(), kv.job(true).unwrap());
+    assert_eq!(kv.hash(), Ok(hash));
     assert_intact(&kv);
+    let pages = kv.snapshot_by_pages(|error| panic!("{error}")).unwrap();
     job().unwrap();
+    let mut copy = Kv::open(MemDisk::default().shared(), options()).unwrap();
+    copy.restore(kv.applied(), &mut &read(pages)[..]).unwrap();
+    assert_eq!(copy.hash(), Ok(hash));
+    assert_intact(&copy);
 }
 
 #[test]

@@ -32,18 +32,21 @@ impl Store {
         if !self.is_cache_worth_releasing()? || self.views.are_in_use() {
             return Ok(false);
         }
-        let txn = Arc::get_mut(&mut self.view).and_then(|view| Arc::get_mut(&mut view.txn));
-        let (Some(_), Some(db)) = (txn, Arc::get_mut(&mut self.file.db)) else {
-            return Ok(false);
-        };
-        reached!("kv.cache.released");
-        self.file.backend.defer()?;
-        db.close()?;
-        self.file = File::over(self.file.backend.clone(), self.options.cache_bytes)?;
-        let view = View::new(&self.file, &self.flushed)?;
-        view.inherit_counts(&self.view, None);
-        self.view = Arc::new(view);
-        Ok(true)
+        let pins = &self.shared.pins;
+        pins.detached(&mut self.file, &mut self.view, |file, view| {
+            let txn = Arc::get_mut(view).and_then(|view| Arc::get_mut(&mut view.txn));
+            let (Some(_), Some(db)) = (txn, Arc::get_mut(&mut file.db)) else {
+                return Ok(false);
+            };
+            reached!("kv.cache.released");
+            file.backend.defer()?;
+            db.close()?;
+            *file = File::over(file.backend.clone(), self.options.cache_bytes)?;
+            let new = View::new(file, &self.flushed)?;
+            new.inherit_counts(view, None);
+            *view = Arc::new(new);
+            Ok(true)
+        })
     }
 
     fn is_cache_worth_releasing(&self) -> io::Result<bool> {

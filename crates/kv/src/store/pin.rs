@@ -26,6 +26,14 @@ struct Anchor {
 }
 
 impl Anchor {
+    fn new(file: &File, view: &Arc<View>) -> Anchor {
+        Anchor {
+            db: Arc::downgrade(&file.db),
+            view: Arc::downgrade(view),
+            generation: file.backend.file().generation(),
+        }
+    }
+
     /// The caller must hold [`Shared::replaced`], or else this thread could be the one that closes the file.
     fn hold(&self) -> Option<Hold> {
         let _view = self.view.upgrade()?;
@@ -66,9 +74,10 @@ impl Pin {
         lock(&self.result).take().expect("a pin is taken once")
     }
 
-    fn capture(&self, on_disk: Option<&Flushed>) -> io::Result<Pinned> {
+    fn capture(&self, on_disk: Option<&Flushed>, space_low: bool) -> io::Result<Pinned> {
         let unsupported = |why| io::Error::new(io::ErrorKind::Unsupported, why);
-        if self.backend.is_deferred() {
+        // The writes of a reopening also wait, but they change no table, so the commit on disk is as good.
+        if space_low && self.backend.is_deferred() {
             return Err(unsupported("the last commit waits for disk space"));
         }
         let held = on_disk.and_then(|state| Some((state.meta.clone(), self.anchor.hold()?)));
@@ -93,11 +102,19 @@ pub(crate) struct Pins {
 impl Pins {
     /// Takes note of the store's new view.
     pub(crate) fn follow(&self, file: &File, view: &Arc<View>) {
-        *lock(&self.current) = Anchor {
-            db: Arc::downgrade(&file.db),
-            view: Arc::downgrade(view),
-            generation: file.backend.file().generation(),
-        };
+        *lock(&self.current) = Anchor::new(file, view);
+    }
+
+    /// Lets go of the file and the view while `change` runs, and then follows them again.
+    pub(crate) fn detached<T>(
+        &self,
+        file: &mut File,
+        view: &mut Arc<View>,
+        change: impl FnOnce(&mut File, &mut Arc<View>) -> io::Result<T>,
+    ) -> io::Result<T> {
+        let mut current = lock(&self.current);
+        *current = Anchor::default();
+        change(file, view).inspect(|_| *current = Anchor::new(file, view))
     }
 
     pub(crate) fn request(&self, file: &File) -> Arc<Pin> {
@@ -118,7 +135,7 @@ impl Pins {
         let requests = std::mem::take(&mut *lock(&shared.pins.requests));
         for pin in requests.iter().filter_map(Weak::upgrade) {
             let replaced = shared.replaced();
-            let result = pin.capture(on_disk.filter(|_| !*replaced));
+            let result = pin.capture(on_disk.filter(|_| !*replaced), shared.space_low());
             *lock(&pin.result) = Some(result);
         }
     }
