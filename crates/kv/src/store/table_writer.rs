@@ -160,7 +160,7 @@ impl TableWriter<'_> {
     pub fn write_keys_at_once(&mut self, new: &Layer<Keys>) -> io::Result<()> {
         self.drain_recent()?;
         let mut keys = Writer::with_copy::<Keys>(self.txn, self.copy)?;
-        keys.put_batch(&mut recent::encode(new))?;
+        keys.merge_sorted(&Vec::from_iter(recent::Rows(&recent::encode(new))))?;
         self.state.stored += keys.gained;
         Ok(())
     }
@@ -177,13 +177,13 @@ impl TableWriter<'_> {
             } else {
                 // The sweep may have wrapped around.
                 if due.len() == DUE_ROWS || due.last().is_some_and(|(last, _)| *last > key) {
-                    keys.put_sorted(&due)?;
+                    keys.merge_sorted(&due)?;
                     due.clear();
                 }
                 due.push((key, value));
             }
         }
-        keys.put_sorted(&due)?;
+        keys.merge_sorted(&due)?;
         let mut parts = Writer::with_copy::<Parts>(self.txn, self.copy)?;
         for (number, part) in &step.added {
             parts.set_raw(&number.to_be_bytes(), Some(part))?;

@@ -21,7 +21,8 @@ const MAX_CURSOR_ROW: usize = 32 << 10;
 
 /// A range that is replaced as a whole has this many changed rows at most.
 const DENSE_ROWS: usize = 1024;
-/// For each changed row it may have two other rows, with this many bytes together.
+/// For each changed row it may have two other rows, with this many bytes together. A new row counts twice, since
+/// inserting it would move its neighbors.
 const DENSE_CREDIT: usize = 256;
 
 /// A table in a transaction. It counts the bytes that the table gains.
@@ -127,33 +128,52 @@ impl<'txn> Writer<'txn> {
             if rows.is_empty() {
                 return Ok(());
             }
-            if self.copy.is_some() || rows.len() < MIN_RUN || !self.replace_range(&rows)? {
+            if !self.replace_range(rows.iter().map(|(key, value)| (&key[..], value.as_deref())))? {
                 rows.iter()
                     .try_for_each(|(key, value)| self.set_raw(key, value.as_deref()))?;
             }
         }
     }
 
-    /// Does nothing, and returns false, if too much else lies between these rows.
-    fn replace_range(&mut self, rows: &[(Vec<u8>, Option<Vec<u8>>)]) -> io::Result<bool> {
-        let range = &rows[0].0[..]..=&rows[rows.len() - 1].0[..];
-        let (mut merged, mut new) = (Vec::new(), rows.iter().peekable());
+    /// Like [`put_sorted`](Writer::put_sorted), for short rows that may alternate with existing ones.
+    pub(super) fn merge_sorted(&mut self, rows: &[(&[u8], &[u8])]) -> io::Result<()> {
+        for rows in rows.chunks(DENSE_ROWS) {
+            if !self.replace_range(rows.iter().map(|&(key, value)| (key, Some(value))))? {
+                self.put_sorted(rows)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Does nothing, and returns false, if these rows are few, or too much else lies between them.
+    fn replace_range<'r>(
+        &mut self,
+        rows: impl Iterator<Item = (&'r [u8], Option<&'r [u8]>)>,
+    ) -> io::Result<bool> {
+        let rows = Vec::from_iter(rows);
+        if self.copy.is_some() || rows.len() < MIN_RUN {
+            return Ok(false);
+        }
+        let range = rows[0].0..=rows[rows.len() - 1].0;
+        let mut credit = DENSE_CREDIT * MIN_RUN.max(rows.len() / 8);
+        let (mut merged, mut new) = (Vec::new(), rows.into_iter().peekable());
         let mut keep = |key: &[u8], value: Option<&[u8]>| {
             if let Some(value) = value {
                 put_bytes(&mut merged, key);
                 put_bytes(&mut merged, value);
             }
         };
-        let (mut old_bytes, mut removed, mut credit) = (0, 0, DENSE_CREDIT * MIN_RUN);
+        let (mut old_bytes, mut removed) = (0, 0);
         for row in self.table.range(range.clone()).map_err(engine)? {
             let (key, value) = row.map_err(engine)?;
             let (key, value) = (key.value(), value.value());
             old_bytes += key.len() + value.len();
-            while let Some((before, value)) = new.next_if(|(new, _)| &new[..] < key) {
-                keep(before, value.as_deref());
+            while let Some((before, value)) = new.next_if(|(new, _)| *new < key) {
+                keep(before, value);
+                credit += value.map_or(0, |_| 2 * DENSE_CREDIT);
             }
-            if let Some((_, value)) = new.next_if(|(new, _)| new == key) {
-                keep(key, value.as_deref());
+            if let Some((_, value)) = new.next_if(|(new, _)| *new == key) {
+                keep(key, value);
                 removed += u64::from(value.is_none());
                 credit += DENSE_CREDIT;
             } else if let Some(left) = credit.checked_sub((key.len() + value.len()).max(DENSE_CREDIT / 2)) {
@@ -163,7 +183,7 @@ impl<'txn> Writer<'txn> {
                 return Ok(false);
             }
         }
-        new.for_each(|(key, value)| keep(key, value.as_deref()));
+        new.for_each(|(key, value)| keep(key, value));
         self.table.retain_in(range, |_, _| false).map_err(engine)?;
         self.gained -= old_bytes as i64;
         self.removed += removed;
