@@ -17,6 +17,9 @@ type Chunk<K, V> = Arc<Vec<(K, V)>>;
 pub(crate) struct ChunkedMap<K, V> {
     /// In key order. None is empty.
     chunks: Vec<Chunk<K, V>>,
+    /// The highest key of each chunk but the last. A search through the chunks themselves would take two more cache
+    /// misses in each step. `None` instead of empty, which saves small maps an allocation.
+    bounds: Option<Arc<Vec<K>>>,
     len: usize,
 }
 
@@ -24,6 +27,7 @@ impl<K, V> Default for ChunkedMap<K, V> {
     fn default() -> Self {
         ChunkedMap {
             chunks: Vec::new(),
+            bounds: None,
             len: 0,
         }
     }
@@ -52,9 +56,8 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
         if self.last_key().is_none_or(&is_before) {
             return (self.chunks.len(), 0);
         }
-        let chunk = self
-            .chunks
-            .partition_point(|chunk| is_before(&chunk[chunk.len() - 1].0));
+        let bounds = self.bounds.as_ref();
+        let chunk = bounds.map_or(0, |bounds| bounds.partition_point(&is_before));
         (
             chunk,
             self.chunks[chunk].partition_point(|(key, _)| is_before(key)),
@@ -85,16 +88,24 @@ impl<K: Ord + Clone, V: Clone> ChunkedMap<K, V> {
             Some(entries) if entries[index].0 == key => return entries[index].1 = value,
             Some(entries) if entries.len() == CHUNK => {
                 let upper = entries.split_off(CHUNK / 2);
-                self.chunks.insert(chunk + 1, Arc::new(upper));
+                self.insert_chunk(chunk + 1, upper);
                 return self.insert(key, value);
             }
             Some(entries) => entries.insert(index, (key, value)),
             None => match self.chunks.last_mut() {
                 Some(last) if last.len() < CHUNK => Arc::make_mut(last).push((key, value)),
-                _ => self.chunks.push(Arc::new(vec![(key, value)])),
+                _ => self.insert_chunk(chunk, vec![(key, value)]),
             },
         }
         self.len += 1;
+    }
+
+    /// Adds a last chunk, or the upper part of the one before `at`.
+    fn insert_chunk(&mut self, at: usize, entries: Vec<(K, V)>) {
+        if let Some((bound, _)) = self.chunks[..at].last().and_then(|before| before.last()) {
+            Arc::make_mut(self.bounds.get_or_insert_default()).insert(at - 1, bound.clone());
+        }
+        self.chunks.insert(at, Arc::new(entries));
     }
 
     pub(crate) fn iter(&self) -> Range<'_, K, V> {
