@@ -12,6 +12,9 @@ use quorate_raft::Log;
 /// The overflow is for large entries. Many small ones would take much more memory than their bodies.
 const MAX_OVERFLOW_ENTRIES: usize = 1 << 15;
 
+/// Of the entries that every known reader has, this many bytes stay, for the followers of a new leader.
+const SPARE_BYTES: usize = 1 << 20;
+
 /// The bodies of consecutive entries up to the end of the log.
 #[derive(Debug)]
 pub(crate) struct Tail {
@@ -134,8 +137,15 @@ impl Tail {
 
     /// Like [`evict`](Tail::evict), but uses the overflow for the entries that readers need next. Each position is the
     /// last entry that a reader has. One that is before the cache already reads the log, and holds nothing here.
+    /// Within the limit, it drops most of the entries that every reader has.
     pub(crate) fn evict_behind(&mut self, durable: Index, positions: impl Iterator<Item = Index>) {
-        if self.bytes <= self.limit || self.bodies.len() > MAX_OVERFLOW_ENTRIES {
+        if self.bytes <= self.limit {
+            if self.bytes > SPARE_BYTES {
+                self.evict_to(SPARE_BYTES, positions.fold(durable, Index::min));
+            }
+            return;
+        }
+        if self.bodies.len() > MAX_OVERFLOW_ENTRIES {
             return self.evict(durable);
         }
         self.evict_to(self.limit.saturating_add(self.overflow), durable);
@@ -204,6 +214,16 @@ mod tests {
             get(&tail, 3).is_none(),
             "what lies before the cache is passed over"
         );
+    }
+
+    #[test]
+    fn few_entries_stay_once_every_reader_has_them() {
+        let mut tail = Tail::new(8 * SPARE_BYTES);
+        (1..=6).for_each(|i| tail.put(LogId::new(1, i), vec![0; SPARE_BYTES].into()));
+        for (durable, slowest, first) in [(6, 2, 3), (6, 0, 3), (3, 6, 4), (6, 6, 6)] {
+            tail.evict_behind(Index(durable), [Index(6), Index(slowest)].into_iter());
+            assert_eq!(tail.first, Index(first));
+        }
     }
 
     #[test]
