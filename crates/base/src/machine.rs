@@ -257,7 +257,7 @@ pub trait SnapshotReader: Send {
 /// Writes the first chunks of a snapshot where the state machine needs them, without changing its state. In place of
 /// these chunks, [`restore`](StateMachine::restore) and [`rebuild`](StateMachine::rebuild) read the last checkpoint.
 ///
-/// A full disk or [`Damage`](crate::Damage) ends the transfer. Any other error ends the node.
+/// A full disk ends the transfer, and any other error ends the node. So the restore is what reports a malformed snapshot.
 #[doc(hidden)]
 pub trait SnapshotSink: Send {
     /// Takes the next chunk, or returns false. The rest of that snapshot is then staged.

@@ -290,20 +290,18 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     second.start();
     put_all(first, 240..241).await;
 
-    // The snapshot and the store that is built from it have 60 MiB each, and only the snapshot is to fit. The old
+    // The store has 60 MiB, and one copy of it must be enough. The old
     // store, its reserve and the log may take part of the freed space first, so each failed transfer frees more.
     let taken = ballast.metadata().expect("its size").len();
     let failures = |full: &Server| full.log_text().matches("cannot stage a snapshot").count() as u64;
     let earlier = failures(full);
-    wait_for("the restore to wait for space", async || {
+    wait_for("the snapshot to be installed", async || {
         assert!(full.ended().is_none(), "{}", full.log_text());
         let freed = (80 + 15 * (failures(full) - earlier)) << 20;
         ballast
             .set_len(taken.saturating_sub(freed))
             .expect("space is freed");
-        full.log_text()
-            .contains("retrying until the disk has space")
-            .then_some(())
+        full.log_text().contains("restored the snapshot").then_some(())
     })
     .await;
     ballast.set_len(0).expect("space is freed");

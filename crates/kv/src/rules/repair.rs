@@ -95,6 +95,13 @@ impl Kv {
         self.store.scrubber()
     }
 
+    /// Whether the store has been the source or the result of a copy by pages since the last call. Both have the same index,
+    /// so without a third member only a scrub can tell that it is wrong.
+    #[doc(hidden)]
+    pub fn take_scrub_request(&self) -> bool {
+        self.store.want_scrub(false)
+    }
+
     /// Gives up the state after a command could not read it. Other members may have applied that command, so going on
     /// without it would make the members diverge.
     #[cold]

@@ -143,6 +143,11 @@ impl ChecksummedFile {
         }
     }
 
+    /// Opens the file again, to read what is synced. Damage that this finds is recorded apart.
+    pub(crate) fn reopen(&self, name: &str) -> io::Result<ChecksummedFile> {
+        ChecksummedFile::open(name, self.file.clone())
+    }
+
     pub(crate) fn generation(&self) -> u64 {
         self.generation
     }

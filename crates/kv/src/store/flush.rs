@@ -86,6 +86,10 @@ pub(crate) struct Shared {
     /// How many changes compactions have removed, or kept from being written.
     compacted: AtomicU64,
     pub(super) pins: Pins,
+    /// A scrub or a copy has found damage. If that is in the index, a copy by rows is still intact.
+    pub(super) is_suspect: AtomicBool,
+    /// See [`Kv::take_scrub_request`](crate::Kv::take_scrub_request).
+    pub(super) wants_scrub: AtomicBool,
 }
 
 /// How a job ended.

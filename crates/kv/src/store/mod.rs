@@ -48,6 +48,7 @@ mod write_errors;
 pub(crate) mod writer;
 
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use quorate_base::disk::is_full;
@@ -228,6 +229,7 @@ impl Store {
             // The call is repeated, and the file must not be opened twice.
             return Ok(());
         }
+        let has_pages = snapshot.generation.is_some();
         self.replace_file(|disk, options| {
             let expendable = snapshot.expendable;
             let installed = snapshot.install(disk, options, || Ok(()));
@@ -236,7 +238,9 @@ impl Store {
                 remove_if_there(disk, name)?;
             }
             installed
-        })
+        })?;
+        self.want_scrub(has_pages);
+        Ok(())
     }
 
     fn replace_file(&mut self, create: impl FnOnce(&dyn Disk, &Options) -> io::Result<()>) -> io::Result<()> {
@@ -330,6 +334,11 @@ impl Store {
     pub(crate) fn snapshot_by_pages(&self, meta: &Meta, on_fallback: fn(&io::Error)) -> Sender {
         let pin = self.shared.pins.request(&self.file);
         Sender::new(pin, self.snapshot(meta), self.shared.clone(), on_fallback)
+    }
+
+    /// Sets whether a scrub is wanted, and returns whether one was.
+    pub(crate) fn want_scrub(&self, is_wanted: bool) -> bool {
+        self.shared.wants_scrub.swap(is_wanted, Relaxed)
     }
 
     /// The active table, to write to. If a reader still holds it, this makes a copy that shares the rows.

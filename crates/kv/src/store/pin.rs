@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex, Weak};
 use redb::{ReadTransaction, ReadableDatabase};
 
 use crate::store::backend::Backend;
-use crate::store::file::{Engine, File};
+use crate::store::file::{Engine, FILE, File};
 use crate::store::flush::Shared;
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
@@ -66,7 +66,7 @@ pub(crate) struct Pin {
 }
 
 impl Pin {
-    /// Waits for the running job. [`io::ErrorKind::Unsupported`] means that only the rows can be read.
+    /// Waits for the running job. After an error, the rows may still be readable.
     pub(crate) fn take(&self, shared: &Shared) -> io::Result<Pinned> {
         if lock(&self.result).is_none() {
             Pins::serve(shared, shared.writing().as_ref());
@@ -82,7 +82,7 @@ impl Pin {
         }
         let held = on_disk.and_then(|state| Some((state.meta.clone(), self.anchor.hold()?)));
         let (meta, _hold) = held.ok_or_else(|| unsupported("the store has failed or was replaced"))?;
-        let (pages, preamble) = Pages::with_preamble(self.backend.file())?;
+        let (pages, preamble) = Pages::with_preamble(Arc::new(self.backend.file().reopen(FILE)?))?;
         Ok(Pinned {
             pages,
             preamble,

@@ -56,6 +56,7 @@ impl Store {
         self.requests.end(false);
         *self = Store::placeholder()?;
         let disk = RecordingDisk::new(disk);
+        let has_pages = snapshot.generation.is_some();
         snapshot.install(&disk, &options, || {
             // If there is a copy, it is the original, and `store` comes from an earlier attempt.
             let files = disk.list()?;
@@ -67,6 +68,7 @@ impl Store {
         })?;
         damage_marker::remove(&disk)?;
         *self = Store::open(disk.inner(), options)?;
+        self.want_scrub(has_pages);
         disk.check()
     }
 

@@ -1,7 +1,7 @@
 //! Scrubbing: reads the log and the store from the disk and verifies them, so that damage is found before a
 //! client or a failover needs the block. A scrub runs slowly in the background, or faster on request.
 //!
-//! A background scrub begins three quarters of the interval after the previous one, and takes at most the last
+//! A background scrub begins three quarters of the interval after the previous one, or after a copy, and takes at most the last
 //! quarter. Its position is saved, so restarts do not delay it. The log comes first and is not resumed, because a
 //! start verifies it anyway.
 //!
@@ -33,7 +33,7 @@ const STEP_BYTES: u64 = 4 << 20;
 const STORE_STEP_BYTES: u64 = 32 << 20;
 /// The same before the start, when nothing waits for a step.
 const START_STEP_BYTES: u64 = 128 << 20;
-/// Flushes wait for a step of the store, so it ends after this time on a slow disk.
+/// A step of the store keeps flushes from reusing pages, so it ends after this time on a slow disk.
 const STEP_TIME: Duration = Duration::from_millis(50);
 /// How often the schedule is checked. It follows the time of day, which may jump.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
@@ -205,7 +205,9 @@ async fn in_background(cluster: &Cluster) {
     while let Some(interval) = cluster.options.repair.scrub_interval {
         cluster.serving().await;
         let (position, started) = history.read(|saved| (saved.scrub_position.clone(), saved.scrub_started));
-        if position.is_some() || now_millis().abs_diff(started) >= millis(interval) / 4 * 3 {
+        let follows_copy = || cluster.member.store_status.wants_scrub.swap(false, Relaxed);
+        if position.is_some() || follows_copy() || now_millis().abs_diff(started) >= millis(interval) / 4 * 3
+        {
             let position = position.as_deref().map(ScrubPosition::from_bytes);
             if let Err(error @ ScrubError::Store(_)) = Pass::new(cluster, interval / 4).run(position).await {
                 tracing::warn!(%error, "the scrub was interrupted");

@@ -220,6 +220,9 @@ impl StateMachine for KvMachine {
         if self.failure.is_none() {
             self.publish_state(&kv);
         }
+        if kv.take_scrub_request() {
+            self.status.wants_scrub.store(true, Relaxed);
+        }
         // A defragmentation may have replaced the file.
         if self.status.was_damaged() {
             self.publish_damage(&kv);

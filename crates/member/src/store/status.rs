@@ -22,6 +22,8 @@ pub struct StoreStatus {
     pub(super) write_pressure: AtomicU32,
     /// Whether a read hit a corrupt block of the store's file before the store was opened.
     pub(super) was_damaged: AtomicBool,
+    /// See [`quorate_kv::Kv::take_scrub_request`].
+    pub(crate) wants_scrub: AtomicBool,
     /// Counts for the metrics.
     pub operations: Operations,
     /// Notified when background work of the store has ended, and after each batch of entries while none runs.

@@ -49,8 +49,6 @@ pub struct Staging {
     /// The file that an earlier run left, as far as it was checked.
     found: Option<Found>,
     sink: Option<Box<dyn SnapshotSink>>,
-    /// Why the sink has ended the last transfer, unless the disk was full.
-    rejection: Option<io::Error>,
 }
 
 #[derive(Debug)]
@@ -229,7 +227,6 @@ impl Staging {
             open: None,
             found: None,
             sink: None,
-            rejection: None,
         }
     }
 
@@ -239,12 +236,6 @@ impl Staging {
         Staging { sink, ..self }
     }
 
-    /// The cause of the last [`Event::StageFailed`], unless that was a full disk.
-    #[doc(hidden)]
-    pub fn take_rejection(&mut self) -> Option<io::Error> {
-        self.rejection.take()
-    }
-
     /// Carries out one operation. If the disk is full, the transfer fails and its space is freed.
     ///
     /// # Errors
@@ -252,15 +243,13 @@ impl Staging {
     pub fn carry_out(&mut self, op: StageOp) -> io::Result<Option<Event>> {
         let stream = op.stream();
         match (self.try_carry_out(op), stream) {
-            (Err(error), Some(stream))
-                if is_full(&error) || self.sink.is_some() && Damage::of(&error).is_some() =>
-            {
-                reached!("node.staging.disk_full", is_full(&error));
-                self.rejection = Some(error).filter(|error| !is_full(error));
+            (Err(error), Some(stream)) if is_full(&error) => {
+                reached!("node.staging.disk_full");
                 if let Some(open) = self.open.take() {
                     // The node discards the file next, but on a full disk a removal may need space too. This
                     // frees some. If there is not even enough for this, the node can still go on.
-                    match open.end.file.set_len(0) {
+                    let freed = self.sink.as_mut().map_or(Ok(()), |sink| sink.discard());
+                    match freed.and(open.end.file.set_len(0)) {
                         Err(error) if !is_full(&error) => return Err(error),
                         _ => {}
                     }

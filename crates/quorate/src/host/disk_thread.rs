@@ -426,6 +426,10 @@ impl Worker {
                 }
                 DiskOp::Stage(op) => {
                     self.write(&mut batches, last.take(), &mut events)?;
+                    // This may take long, so acknowledgements go first, unless `turn` has to hold them back.
+                    if self.space() != Space::Out {
+                        self.report(&mut events);
+                    }
                     events.extend(self.staging.carry_out(op).map_err(Fatal::Stage)?);
                 }
             }

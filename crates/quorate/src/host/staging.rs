@@ -65,10 +65,9 @@ impl Staging {
         let resumes = matches!(op, StageOp::Resume { .. });
         let event = self.0.carry_out(op).map_err(|error| error.to_string())?;
         match &event {
-            Some(Event::StageFailed { .. }) => match self.0.take_rejection() {
-                Some(error) => tracing::error!(%error, "rejecting a snapshot"),
-                None => tracing::error!("cannot stage a snapshot from the leader: the disk is full"),
-            },
+            Some(Event::StageFailed { .. }) => {
+                tracing::error!("cannot stage a snapshot from the leader: the disk is full");
+            }
             _ if resumes => {
                 tracing::info!("resuming a snapshot transfer that the restart interrupted")
             }
@@ -195,6 +194,19 @@ mod tests {
         staging.carry_out(begin(2, "")).unwrap();
         staging.carry_out(write(2, parts[0])).unwrap();
         assert_eq!(staged(&mut staging, StageOp::Sync { stream: 2 }), (4, false));
+    }
+
+    #[tokio::test]
+    async fn a_restore_is_repeated_on_a_full_disk_while_the_node_waits() {
+        let (disk, waiting) = (quorate_testkit::disk::MemDisk::default().shared(), Arc::new(()));
+        whole(&disk);
+        let full = || Err(io::ErrorKind::StorageFull.into());
+        restore(&*disk, &Weak::new(), |_| full()).await.unwrap_err();
+        let mut results = vec![Ok(()), full()];
+        restore(&*disk, &Arc::downgrade(&waiting), |_| results.pop().unwrap())
+            .await
+            .unwrap();
+        assert!(results.is_empty() && disk.list().unwrap().is_empty());
     }
 
     #[test]

@@ -111,7 +111,6 @@ impl Transfer {
             match staging.carry_out(op)? {
                 Some(Event::Staged { len, .. }) => promised.staged = len,
                 Some(_) => {
-                    assert!(staging.take_rejection().is_none());
                     promised.staged = 0;
                     return staging
                         .carry_out(StageOp::Discard)

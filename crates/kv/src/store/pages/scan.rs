@@ -34,7 +34,12 @@ impl Committed {
         let mut header = [0; HEADER_BYTES];
         backend.read(0, &mut header)?;
         let slot = &header[primary_slot(&header)..];
-        assert_eq!(slot[0], FORMAT_VERSION, "redb opens no other format");
+        if slot[0] != FORMAT_VERSION {
+            return Err(io::Error::new(
+                io::ErrorKind::Unsupported,
+                "unknown format of the storage engine",
+            ));
+        }
         Ok(Committed {
             open: db.while_open(),
             backend: backend.clone(),

@@ -6,8 +6,9 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use bytes::{Buf, Bytes, BytesMut};
+use quorate_base::disk::is_full;
 use quorate_base::machine::SnapshotSink;
-use quorate_base::{Disk, DiskFile};
+use quorate_base::{Damage, Disk, DiskFile};
 use quorate_marks::reached;
 
 use super::record::{self, Head};
@@ -21,6 +22,8 @@ use crate::store::rebuild::{as_damage, corrupt};
 pub(super) const INCOMING: &str = "store.incoming";
 /// The first bytes of a checkpoint. [`Progress`] follows, and then the bytes that are not decoded yet.
 pub(super) const CHECKPOINT: &[u8] = b"QKVS\x03";
+/// The tag in a checkpoint after a malformed record. The reason takes the place of the bytes that are not decoded.
+const REJECTED: u8 = 255;
 /// Defragmentations take further generations during the transfer.
 const GENERATIONS_AHEAD: u64 = 1 << 16;
 /// No store has more blocks: 8 TiB.
@@ -107,6 +110,9 @@ impl Receiver {
     /// Reads the checkpoint after the last page, and returns the generation of its file.
     pub(super) fn generation_in(source: &mut dyn Read) -> io::Result<u64> {
         let progress = Progress::read(source)?;
+        if progress.tag == REJECTED {
+            return Err(corrupt(io::read_to_string(source.take(1 << 10))?));
+        }
         if progress.tag != record::END {
             return Err(malformed("it ends before its last page"));
         }
@@ -212,17 +218,27 @@ impl SnapshotSink for Receiver {
     fn write(&mut self, chunk: &[u8]) -> io::Result<bool> {
         let (mut progress, chunk) = match (self.progress, chunk.strip_prefix(record::MAGIC)) {
             (None, Some(rest)) => (Progress::default(), rest),
+            (Some(progress), _) if progress.tag == REJECTED => return Ok(true),
             (Some(progress), _) if progress.tag != record::END => (progress, chunk),
             _ => return Ok(false),
         };
         self.pending.extend_from_slice(chunk);
-        self.decode(&mut progress).map_err(as_damage)?;
+        match self
+            .decode(&mut progress)
+            .and_then(|()| self.write_run())
+            .map_err(as_damage)
+        {
+            Err(error) if Damage::of(&error).is_some() => {
+                self.discard()?;
+                (progress.tag, self.pending) = (REJECTED, error.to_string().as_str().into());
+            }
+            decoded => decoded?,
+        }
         self.progress = Some(progress);
         Ok(true)
     }
 
     fn sync(&mut self) -> io::Result<Vec<u8>> {
-        self.write_run().map_err(as_damage)?;
         self.file.as_ref().map_or(Ok(()), |file| file.sync())?;
         let progress = self.progress.unwrap_or_default();
         if progress.tag == record::END {
@@ -250,7 +266,11 @@ impl SnapshotSink for Receiver {
 
     fn discard(&mut self) -> io::Result<()> {
         *self = Receiver::new(self.disk.clone());
-        remove_if_there(&*self.disk, INCOMING)
+        match remove_if_there(&*self.disk, INCOMING) {
+            // On some file systems, a removal needs space.
+            Err(error) if is_full(&error) => self.disk.open(INCOMING, true)?.set_len(0),
+            removed => removed,
+        }
     }
 }
 

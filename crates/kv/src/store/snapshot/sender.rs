@@ -2,6 +2,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
 use quorate_base::SnapshotReader;
@@ -59,15 +60,26 @@ impl Sender {
         }
     }
 
+    fn pin(&self, pin: &Pin) -> io::Result<Pinned> {
+        if self.shared.is_suspect.load(Relaxed) {
+            return Err(io::Error::other("its file is damaged"));
+        }
+        pin.take(&self.shared)
+    }
+
     fn step(&mut self, max: usize) -> io::Result<()> {
         let mut out = Vec::with_capacity(max);
         self.phase = match std::mem::replace(&mut self.phase, Phase::Failed) {
-            Phase::Pinning(pin) => match pin.take(&self.shared) {
-                Err(error) if error.kind() == io::ErrorKind::Unsupported => {
+            Phase::Pinning(pin) => match self
+                .pin(&pin)
+                .and_then(|pinned| Progress::begin(pinned, &mut out))
+            {
+                Ok(progress) => Phase::Pages(Box::new(progress)),
+                Err(error) => {
                     (self.on_fallback)(&error);
+                    out.clear();
                     Phase::Rows
                 }
-                pinned => Phase::Pages(Box::new(Progress::begin(pinned?, &mut out)?)),
             },
             Phase::Pages(mut progress) => {
                 if progress.step(max, &mut out)? {
@@ -90,16 +102,14 @@ impl SnapshotReader for Sender {
     fn read_chunk(&mut self, max: usize) -> io::Result<Bytes> {
         while self.buffer.is_empty() {
             if matches!(self.phase, Phase::Rows) {
-                return self.rows.read_chunk(max);
+                let chunk = self.rows.read_chunk(max)?;
+                self.shared.wants_scrub.fetch_or(chunk.is_empty(), Relaxed);
+                return Ok(chunk);
             }
             if let Err(error) = self.step(max.min(MAX_STEP)) {
-                // Nothing protects the pages of a closed file, and its damage must not start a repair of its successor.
-                let is_closed = *self.shared.replaced();
-                return Err(if is_closed {
-                    io::Error::other("the store was closed")
-                } else {
-                    error
-                });
+                // This starts no repair: that would stop what may be the only source, although its rows may be intact.
+                self.shared.is_suspect.store(true, Relaxed);
+                return Err(io::Error::other(format!("{error}; the next attempt sends rows")));
             }
         }
         Ok(self.buffer.split_to(self.buffer.len().min(max)))

@@ -100,17 +100,22 @@ fn the_comparison_finds_a_wrong_index_that_was_copied() {
     let copy = restore(&wrong, &stream(&wrong).unwrap()).unwrap();
     assert_eq!(copy.hash_kv(0), healthy.hash_kv(0), "only the index is wrong");
     assert_ne!(copy.digest().unwrap()().ok(), healthy.digest().unwrap()().ok());
-    scrub(&copy).unwrap_err();
+    for kv in [&copy, &wrong] {
+        assert!(kv.take_scrub_request() && !kv.take_scrub_request());
+        scrub(kv).unwrap_err();
+    }
+    let by_rows = restore(&wrong, &stream(&wrong).unwrap()).unwrap();
+    assert_eq!(by_rows.hash(), healthy.hash());
 }
 
 #[test]
-fn a_source_reports_any_wrong_page_as_its_own_damage() {
+fn a_source_with_any_wrong_page_continues_and_sends_rows() {
     let records = records(&stream(&source(|_| {})).unwrap());
     for record in records
         .iter()
         .filter(|it| matches!(it[0], record::SYSTEM | record::DATA))
     {
-        let (head, mut kv) = (Head::decode(record).unwrap(), source(|_| {}));
+        let (head, kv) = (Head::decode(record).unwrap(), source(|_| {}));
         let mut page = record[Head::BYTES..].to_vec();
         page[head.len - 1] ^= 1;
         page.resize((BLOCK << head.order) as usize, 0);
@@ -120,8 +125,13 @@ fn a_source_reports_any_wrong_page_as_its_own_damage() {
             .file()
             .write_at(head.block * BLOCK, &page)
             .unwrap();
-        assert!(Damage::of(&stream(&kv).unwrap_err()).is_some());
-        assert!(kv.job(true).unwrap()().is_err(), "the store knows of it");
+        kv.store.file.backend.file().sync().unwrap();
+        let stream = stream(&kv).or_else(|error| {
+            assert!(Damage::of(&error).is_none());
+            stream(&kv)
+        });
+        assert!(stream.unwrap().starts_with(MAGIC));
+        assert!(kv.take_scrub_request() && !kv.store.view.is_damaged());
     }
 }
 
@@ -138,6 +148,7 @@ fn what_a_page_holds_after_its_rows_is_not_sent() {
         page.resize((BLOCK << head.order) as usize, b'x');
         file.write_at(head.block * BLOCK, &page).unwrap();
     }
+    file.sync().unwrap();
     assert!(stream(&kv).unwrap() == clean);
 }
 
