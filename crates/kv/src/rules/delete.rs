@@ -36,6 +36,9 @@ const BOUND_BYTES: usize = 64;
 /// Its index then takes about this much per key.
 const INDEX_BYTES_PER_KEY: usize = 4;
 
+/// However long the keys are, a read of a run at first scans no more rows than this.
+const MAX_STRIDE: usize = 256;
+
 /// The memory of a change that is written singly, besides its key and value.
 const CHANGE_BYTES: usize = 400;
 
@@ -221,7 +224,7 @@ impl Writes<'_> {
             return Ok(Some(from));
         }
         let (bound_bytes, stride) = if self.kv.is_short_of_memory() {
-            (BOUND_BYTES, from.len() / INDEX_BYTES_PER_KEY)
+            (BOUND_BYTES, (from.len() / INDEX_BYTES_PER_KEY).min(MAX_STRIDE))
         } else {
             (usize::MAX, 0)
         };
@@ -257,7 +260,12 @@ impl Writes<'_> {
         let (extends, first) = (extended.is_some(), self.take_places(keys.count));
         // Watchers read these events from the store.
         self.kv.record_deletions(first, &keys);
-        let deleted = keys.take_extent(start);
+        // Tombstones may lie between the bound and the first key. In a long run, too many reads would pass them.
+        let deleted = keys.take_extent(if keys.count as usize > MAX_STRIDE {
+            from
+        } else {
+            start
+        });
         let end = upper_bound(scope, &deleted.highest, rest.as_ref(), bound_bytes);
         let (table, run) = (
             self.kv.store.active_mut(),
