@@ -266,8 +266,11 @@ fn owner(dir: &Path, scratch: &Path, findings: &mut Findings) -> Option<Owner> {
 /// Opens a copy of the store, if all of its blocks are intact.
 fn open_copy(store: &Path, dir: &Path) -> io::Result<Kv> {
     let disk = DirDisk::open(dir)?;
+    let mut original = File::open(store)?;
+    // A member that deletes the file meanwhile then does not truncate it. Where locks fail, it never does.
+    let _ = original.try_lock_shared();
     // Unlike `fs::copy`, this does not carry over a read-only mode.
-    io::copy(&mut File::open(store)?, &mut File::create(dir.join(STORE))?)?;
+    io::copy(&mut original, &mut File::create(dir.join(STORE))?)?;
     let kv = Kv::open(Arc::new(disk), Options::default())?;
     kv.scrubber().step(&ScrubPosition::default(), |_| false)?;
     Ok(kv)

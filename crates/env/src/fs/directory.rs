@@ -27,18 +27,17 @@ const ZEROS_AT_ONCE: usize = 32 << 10;
 pub(super) struct OpenDirectory {
     /// Kept open: this is what [`Disk::sync_dir`] syncs.
     handle: File,
-    quota: Arc<Quota>,
+    shortage: Arc<Shortage>,
 }
 
-/// Whether a write has exceeded a disk quota, which the file system's free space does not show.
+/// Whether a call has found no space. The file system's free space shows neither quotas nor a lack of inodes.
 #[derive(Debug, Default)]
-struct Quota(AtomicBool);
+struct Shortage(AtomicBool);
 
-impl Quota {
+impl Shortage {
     fn note(&self, error: impl Into<io::Error>) -> io::Error {
         let error = error.into();
-        self.0
-            .fetch_or(error.kind() == io::ErrorKind::QuotaExceeded, SeqCst);
+        self.0.fetch_or(quorate_base::disk::is_full(&error), SeqCst);
         error
     }
 }
@@ -116,18 +115,8 @@ impl OpenDirectory {
         let handle = File::open(dir)?;
         Ok(OpenDirectory {
             handle,
-            quota: Arc::default(),
+            shortage: Arc::default(),
         })
-    }
-
-    /// Runs a call that removes or replaces a file. If space is short, the caller gets that of the file at once.
-    fn unlink(&self, name: &str, call: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
-        let path = Path::new(plain(name)?);
-        if self.quota.0.load(SeqCst) {
-            call()
-        } else {
-            release::after(&self.handle, path, call)
-        }
     }
 }
 
@@ -142,13 +131,13 @@ impl Directory for OpenDirectory {
         flags.set(OFlags::CREATE, create);
         let mode = Mode::RUSR | Mode::WUSR;
         let file = rustix::io::retry_on_intr(|| openat(&self.handle, name, flags, mode))
-            .map_err(|error| self.quota.note(error))?;
+            .map_err(|error| self.shortage.note(error))?;
         let file = make_private(file.into())?;
         #[cfg(target_os = "linux")]
         if create && let Err(error) = disable_copy_on_write(&file) {
             tracing::warn!(%error, name, "cannot disable copy-on-write: a full disk may stop this node");
         }
-        Ok(Arc::new(OpenFile(file, self.quota.clone())))
+        Ok(Arc::new(OpenFile(file, self.shortage.clone())))
     }
 }
 
@@ -191,11 +180,19 @@ impl Disk for OpenDirectory {
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        self.unlink(to, || Ok(renameat(&self.handle, plain(from)?, &self.handle, to)?))
+        renameat(&self.handle, plain(from)?, &self.handle, plain(to)?)
+            .map_err(|error| self.shortage.note(error))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        self.unlink(name, || Ok(unlinkat(&self.handle, name, AtFlags::empty())?))
+        let name = plain(name)?;
+        let unlink = || Ok(unlinkat(&self.handle, name, AtFlags::empty())?);
+        // If space is short, the caller gets that of the file at once.
+        if self.shortage.0.load(SeqCst) {
+            unlink()
+        } else {
+            release::after(&self.handle, Path::new(name), unlink)
+        }
     }
 
     fn sync_dir(&self) -> io::Result<()> {
@@ -204,7 +201,7 @@ impl Disk for OpenDirectory {
 }
 
 #[derive(Debug)]
-struct OpenFile(File, Arc<Quota>);
+struct OpenFile(File, Arc<Shortage>);
 
 impl super::File for OpenFile {
     fn id(&self) -> io::Result<FileId> {
@@ -296,7 +293,7 @@ impl DiskFile for OpenFile {
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+        self.0.set_len(len).map_err(|error| self.1.note(error))
     }
 
     fn release(&self) {

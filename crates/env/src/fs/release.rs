@@ -21,7 +21,7 @@ const AMPLE_BYTES: u64 = 1 << 30;
 const STEP_BYTES: u64 = 1 << 20;
 const PAUSE: Duration = Duration::from_millis(5);
 
-/// Runs `unlink`, which removes or replaces the file at `path`, relative to `base`.
+/// Runs `unlink`, which removes the file at `path`, relative to `base`.
 pub(super) fn after(base: impl AsFd, path: &Path, unlink: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
     let large = LargeFile::open(base.as_fd(), path).filter(|large| has_ample_space(&large.file));
     unlink()?;
@@ -73,7 +73,8 @@ impl LargeFile {
                 Err(error) => return Err(error),
             }
         }
-        if about.nlink() == 0 && descriptors == 1 {
+        // A reader in another process, such as `quorate diff`, holds a shared lock.
+        if about.nlink() == 0 && descriptors == 1 && self.file.try_lock().is_ok() {
             shrink(&self.file)?;
         }
         Ok(())
