@@ -131,7 +131,7 @@ impl Backend {
         lock(&self.writer).sync_after = bytes.saturating_mul(SYNC_ROWS).max(SYNC_BYTES);
     }
 
-    /// From now on nobody waits for the log.
+    /// From now on, few syncs are needed besides those of commits.
     pub(crate) fn sync_rarely(&self) {
         lock(&self.writer).sync_after = MAX_SYNC_BYTES;
     }

@@ -33,6 +33,9 @@ pub(crate) const NEW_FILE: &str = "store.new";
 /// The maximum cache of an unfinished store. The current store keeps its own cache meanwhile.
 const BUILD_CACHE_BYTES: usize = 24 << 20;
 
+/// The maximum cache of a defragmentation's copy. It is hardly read, and its memory is reused while the processor still has it.
+pub(crate) const COPY_CACHE_BYTES: usize = 4 << 20;
+
 /// An unfinished store commits after this many bytes. redb would write the pages of a larger transaction twice, since
 /// they do not fit in its cache.
 pub(crate) fn commit_bytes(options: &Options) -> usize {
@@ -118,7 +121,15 @@ impl File {
 
     /// Opens a database on a backend that has no other open one.
     pub(super) fn over(backend: Backend, cache_bytes: usize) -> io::Result<File> {
-        let buffered = Buffered::new(backend.clone(), (cache_bytes / 8).min(MAX_WRITE_BUFFER));
+        let min_buffer = if cache_bytes < COPY_CACHE_BYTES {
+            0
+        } else {
+            COPY_CACHE_BYTES / 2
+        };
+        let buffered = Buffered::new(
+            backend.clone(),
+            (cache_bytes / 8).clamp(min_buffer, MAX_WRITE_BUFFER),
+        );
         let traffic = buffered.traffic.clone();
         let open = || {
             Builder::new()

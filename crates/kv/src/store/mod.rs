@@ -70,6 +70,9 @@ use table::Table;
 use view::{Layers, View};
 use write_errors::RecordingDisk;
 
+/// Freeing a larger file at once delays the log's syncs noticeably.
+const MAX_FREED_AT_ONCE: u64 = 256 << 20;
+
 /// Opens the store's file. Returns it with the state that it holds, and whether the disk is full.
 fn open_file(
     disk: &RecordingDisk,
@@ -500,8 +503,14 @@ impl Store {
         }
         self.running = true;
         let (shared, disk) = (self.shared.clone(), self.disk.clone());
-        // If a client or the log waits for the space, the disk has it back at once.
-        let is_urgent = self.space_low() || self.log_is_out_of_room || self.requests.are_awaited();
+        // If the log waits for the space, the disk has it back at once. For a client, that must not stall the others.
+        let is_small = |(file, _): &(File, bool)| {
+            file.backend
+                .allocated()
+                .is_ok_and(|bytes| bytes < MAX_FREED_AT_ONCE)
+        };
+        let is_awaited = self.requests.are_awaited() && unread.as_ref().is_some_and(is_small);
+        let is_urgent = self.space_low() || self.log_is_out_of_room || is_awaited;
         Some(Box::new(move || {
             drop(to_free);
             if let Some((file, is_source)) = unread {

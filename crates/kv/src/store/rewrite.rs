@@ -15,7 +15,9 @@ use quorate_base::disk::is_full;
 use redb::WriteTransaction;
 
 use crate::options::Options;
-use crate::store::file::{DiskTable, File, NEW_FILE, commit_bytes, engine, remove_if_there};
+use crate::store::file::{
+    COPY_CACHE_BYTES, DiskTable, File, NEW_FILE, commit_bytes, engine, remove_if_there,
+};
 use crate::store::lock::lock;
 use crate::store::meta::Flushed;
 use crate::store::pages::scan::Committed;
@@ -202,8 +204,18 @@ pub(crate) fn advance(
 ) -> io::Result<Option<File>> {
     if matches!(rewrite, Rewrite::Due) && flushed.is_compacted() {
         let reserve = reserve.suffices(flushed.live()).then(|| reserve.clone());
-        match File::begin(disk, options, reserve.as_deref()) {
+        let cache_bytes = options.cache_bytes.min(COPY_CACHE_BYTES);
+        match File::begin(
+            disk,
+            &Options {
+                cache_bytes,
+                ..options.clone()
+            },
+            reserve.as_deref(),
+        ) {
             Ok(file) => {
+                // Its commits are small, and each one syncs.
+                file.backend.sync_rarely();
                 *rewrite = Rewrite::Copying(Copy {
                     file,
                     table: 0,
