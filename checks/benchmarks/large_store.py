@@ -224,6 +224,8 @@ class Store:
         os.sync()
         settle(*self.cluster.members)
         run.add("store, MiB", int(call(leader, "maintenance/status")["dbSize"]) / MIB)
+        # The first scan reads what the kernel has dropped from its cache.
+        call(leader, "maintenance/hashkv")
         for method, goal in (("HashKV", "≤ 1.4"), ("Hash", "≤ 4.5")):
             before = cpu_seconds(leader)
             call(leader, f"maintenance/{method.lower()}")
@@ -268,6 +270,11 @@ class Store:
             spent = self.cpu_meter(leader)
             run.command(run.client(leader, "defrag", f"--command-timeout={STEP_SECONDS}s"))
             run.add("defragmentation: CPU, s", spent(), "≤ 1")
+        # This needs no estimate of what the load costs.
+        settle(*self.cluster.members)
+        before = cpu_seconds(leader)
+        run.command(run.client(leader, "defrag", f"--command-timeout={STEP_SECONDS}s"))
+        run.add("second defragmentation, without load: CPU, s", cpu_seconds(leader) - before, "≤ 1")
 
     def add_learner(self) -> None:
         run, leader = self.run, self.leader
