@@ -130,6 +130,19 @@ fn rows_remain_for_backups_older_members_and_a_commit_that_waits_for_space() {
 }
 
 #[test]
+fn nothing_that_outlives_a_store_writes_to_its_file() {
+    let disk = MemDisk::default();
+    let mut kv = open(&disk, 1 << 20);
+    let survivors = (kv.scrubber(), kv.snapshot_for_peer().unwrap());
+    kv.defragment();
+    kv.job(true).unwrap()().unwrap();
+    drop(kv);
+    let calls = disk.calls();
+    drop(survivors);
+    assert_eq!(disk.calls(), calls);
+}
+
+#[test]
 fn flushes_continue_during_a_step_of_a_scrub() {
     let mut kv = open(&MemDisk::default(), 1 << 20);
     let scrubber = kv.scrubber();

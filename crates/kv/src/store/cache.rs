@@ -29,7 +29,11 @@ impl Store {
     /// Reopens the database if that is worthwhile and nobody else uses it. Returns whether it did: the next job must
     /// then drain the backend. After an error, the store must start no further job.
     pub(super) fn release_cache(&mut self) -> io::Result<bool> {
-        if !self.is_cache_worth_releasing()? || self.views.are_in_use() {
+        // The cache may have the only intact copy of a damaged page.
+        if self.shared.is_suspect.load(Relaxed)
+            || !self.is_cache_worth_releasing()?
+            || self.views.are_in_use()
+        {
             return Ok(false);
         }
         let pins = &self.shared.pins;

@@ -19,10 +19,9 @@ use crate::store::file::{Engine, File, begin, commit, engine};
 use crate::store::first_damage::panic_text;
 use crate::store::lock::lock;
 use crate::store::meta::{Flushed, Meta};
-use crate::store::pages::scan::Committed;
 use crate::store::pin::Pins;
 use crate::store::reserve::Reserve;
-use crate::store::rewrite::{self, CopyTxn, Rewrite, SharedRewrite};
+use crate::store::rewrite::{self, CopyTxn, Rewrite, SharedRewrite, Source};
 use crate::store::scrub::{ScrubPosition, Scrubber};
 use crate::store::table::Table;
 use crate::store::table_writer::TableWriter;
@@ -272,7 +271,11 @@ impl Flush {
                 rewrite,
                 &self.disk,
                 &self.options,
-                &Committed::last(&self.db, &self.backend)?,
+                &Source::new(
+                    &self.db,
+                    &self.backend,
+                    self.shared.is_suspect.load(Ordering::Relaxed),
+                )?,
                 &flushed,
                 self.frozen.as_ref().map_or(0, |frozen| frozen.table.bytes()),
                 &self.reserve,

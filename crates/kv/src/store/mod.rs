@@ -141,6 +141,8 @@ impl Drop for Store {
     fn drop(&mut self) {
         // redb writes when it closes the file, which a scrub must not see.
         let was_replaced = std::mem::replace(&mut *self.shared.replaced(), true);
+        // A rewrite may have left an open file there. A scrub or a snapshot that outlives the store must not be the one to close it.
+        drop(self.shared.take_outcome());
         if !was_replaced && self.file.backend.damage().get().is_some() {
             // The damage itself is being reported, so a failure here would add nothing.
             let _ = damage_marker::create(&self.disk);
@@ -559,6 +561,7 @@ impl Store {
                 self.finish_flush(Some(file), flushed)?;
                 self.auto_rewrite.done(self.allocated()?);
                 self.rewrite = None;
+                self.shared.is_suspect.store(false, Relaxed);
                 self.forget_damage()?;
             }
         }

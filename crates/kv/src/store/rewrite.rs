@@ -12,17 +12,18 @@ use std::sync::{Arc, Mutex};
 use bytes::Bytes;
 use quorate_base::Disk;
 use quorate_base::disk::is_full;
-use redb::WriteTransaction;
+use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 
 use crate::options::Options;
+use crate::store::backend::Backend;
 use crate::store::file::{
-    COPY_CACHE_BYTES, DiskTable, File, NEW_FILE, commit_bytes, engine, remove_if_there,
+    COPY_CACHE_BYTES, DiskTable, Engine, File, NEW_FILE, commit_bytes, engine, open_if_there, remove_if_there,
 };
 use crate::store::lock::lock;
 use crate::store::meta::Flushed;
 use crate::store::pages::scan::Committed;
 use crate::store::reserve::Reserve;
-use crate::store::row::{OnDisk, TABLES};
+use crate::store::row::{Definition, OnDisk, TABLES};
 use crate::store::writer::{BATCH_BYTES, Writer};
 
 /// A step copies this many times the bytes of the flush beside it, or of `Options::flush_bytes` if that is
@@ -76,6 +77,40 @@ pub(crate) enum Rewrite {
 /// A rewrite, shared by the store and its jobs.
 pub(crate) type SharedRewrite = Arc<Mutex<Rewrite>>;
 
+/// The last commit of the store.
+pub(crate) enum Source {
+    File(Committed),
+    /// This is slower, but redb's cache may still have a page that is damaged in the file.
+    Cache(Box<ReadTransaction>),
+}
+
+type Rows<'a> = Box<dyn Iterator<Item = io::Result<(Bytes, Bytes)>> + 'a>;
+
+impl Source {
+    pub(crate) fn new(db: &Engine, backend: &Backend, is_suspect: bool) -> io::Result<Source> {
+        Ok(if is_suspect {
+            Source::Cache(Box::new(db.begin_read().map_err(engine)?))
+        } else {
+            Source::File(Committed::last(db, backend)?)
+        })
+    }
+
+    fn rows<'a>(&'a self, table: Definition, from: &'a [u8]) -> io::Result<Rows<'a>> {
+        let table = match self {
+            Source::File(commit) => return Ok(Box::new(commit.rows(table, from)?)),
+            Source::Cache(txn) => open_if_there(txn, table)?,
+        };
+        let rows = table
+            .map(|table| table.range(from..))
+            .transpose()
+            .map_err(engine)?;
+        Ok(Box::new(rows.into_iter().flatten().map(|row| {
+            let (key, value) = row.map_err(engine)?;
+            Ok([key, value].map(|raw| Bytes::copy_from_slice(raw.value())).into())
+        })))
+    }
+}
+
 /// An unfinished copy of the store.
 #[derive(Debug)]
 pub(crate) struct Copy {
@@ -97,7 +132,7 @@ impl Copy {
     }
 
     /// Copies about `max_bytes` more bytes from `store`. Returns whether the copy is complete.
-    fn step(&mut self, store: &Committed, options: &Options, max_bytes: usize) -> io::Result<bool> {
+    fn step(&mut self, store: &Source, options: &Options, max_bytes: usize) -> io::Result<bool> {
         let commits = max_bytes.div_ceil(commit_bytes(options).min(MAX_COMMIT_BYTES));
         for _ in 0..commits {
             if self.copy_and_commit(store, max_bytes / commits)? {
@@ -107,7 +142,7 @@ impl Copy {
         Ok(false)
     }
 
-    fn copy_and_commit(&mut self, store: &Committed, max_bytes: usize) -> io::Result<bool> {
+    fn copy_and_commit(&mut self, store: &Source, max_bytes: usize) -> io::Result<bool> {
         let txn = self.file.db.begin_write().map_err(engine)?;
         let mut copied = 0;
         while let Some(definition) = TABLES.get(self.table)
@@ -197,7 +232,7 @@ pub(crate) fn advance(
     rewrite: &mut Rewrite,
     disk: &dyn Disk,
     options: &Options,
-    store: &Committed,
+    store: &Source,
     flushed: &Flushed,
     bytes: usize,
     reserve: &Arc<Reserve>,
