@@ -217,9 +217,9 @@ impl Member {
                 pause(100_000);
                 version
             });
-            assert!(
-                self.disk.version_of("store") == first,
-                "the file changed during a step of a scrub"
+            reached!(
+                "schedules.store.write_during_scrub",
+                self.disk.version_of("store") != first
             );
             bytes >= limit
         });
