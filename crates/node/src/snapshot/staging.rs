@@ -16,7 +16,7 @@
 //! sender sent. Checkpoints come before all pieces, and each stands for all that the sink had taken by then.
 
 use std::io::{self, ErrorKind, IoSlice, Read};
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use quorate_base::disk::is_full;
@@ -48,7 +48,17 @@ pub struct Staging {
     open: Option<Open>,
     /// The file that an earlier run left, as far as it was checked.
     found: Option<Found>,
-    sink: Option<Box<dyn SnapshotSink>>,
+    sink: Sink,
+}
+
+/// The mutex is never locked. It only makes [`Staging`] `Sync`.
+#[derive(Debug, Default)]
+struct Sink(Mutex<Option<Box<dyn SnapshotSink>>>);
+
+impl Sink {
+    fn get(&mut self) -> &mut Option<Box<dyn SnapshotSink>> {
+        self.0.get_mut().expect("it is never locked")
+    }
 }
 
 #[derive(Debug)]
@@ -226,13 +236,14 @@ impl Staging {
             disk,
             open: None,
             found: None,
-            sink: None,
+            sink: Sink::default(),
         }
     }
 
     /// Stages only what the state machine's sink does not take.
     #[doc(hidden)]
     pub fn with_sink(self, sink: Option<Box<dyn SnapshotSink>>) -> Staging {
+        let sink = Sink(Mutex::new(sink));
         Staging { sink, ..self }
     }
 
@@ -248,7 +259,7 @@ impl Staging {
                 if let Some(open) = self.open.take() {
                     // The node discards the file next, but on a full disk a removal may need space too. This
                     // frees some. If there is not even enough for this, the node can still go on.
-                    let freed = self.sink.as_mut().map_or(Ok(()), |sink| sink.discard());
+                    let freed = self.sink.get().as_mut().map_or(Ok(()), |sink| sink.discard());
                     match freed.and(open.end.file.set_len(0)) {
                         Err(error) if !is_full(&error) => return Err(error),
                         _ => {}
@@ -273,19 +284,19 @@ impl Staging {
             } => {
                 if let Some(open) = current(&mut self.open, stream) {
                     assert_eq!(offset, open.end.len, "a piece is staged where the file ends");
-                    open.put(&mut self.sink, crc, &bytes)?;
+                    open.put(self.sink.get(), crc, &bytes)?;
                 }
                 Ok(None)
             }
             StageOp::Sync { stream } => {
                 if let Some(open) = current(&mut self.open, stream) {
-                    open.checkpoint(&mut self.sink)?;
+                    open.checkpoint(self.sink.get())?;
                 }
                 self.sync(stream, false)
             }
             StageOp::Finish { stream } => {
                 if let Some(open) = current(&mut self.open, stream) {
-                    open.put(&mut self.sink, open.end.crc, &[])?;
+                    open.put(self.sink.get(), open.end.crc, &[])?;
                 }
                 self.sync(stream, true)
             }
@@ -299,12 +310,12 @@ impl Staging {
     /// The checkpoints go first. Otherwise a crash could leave them with what the sink has of another transfer.
     fn discard(&mut self) -> io::Result<()> {
         discard(&*self.disk)?;
-        self.sink.as_mut().map_or(Ok(()), |sink| sink.discard())
+        self.sink.get().as_mut().map_or(Ok(()), |sink| sink.discard())
     }
 
     fn begin(&mut self, stream: StreamId, about: &[u8]) -> io::Result<()> {
         (self.open, self.found) = (None, None);
-        if self.sink.is_some() {
+        if self.sink.get().is_some() {
             self.discard()?;
         }
         let file = self.disk.open(STAGING, true)?;
@@ -395,7 +406,7 @@ impl Staging {
             }
         }
         let resume = |sink: &mut Box<dyn SnapshotSink>| sink.resume(&found.end.checkpoint).is_ok();
-        let is_lost = end && found.end.sunk > 0 && !self.sink.as_mut().is_some_and(resume);
+        let is_lost = end && found.end.sunk > 0 && !self.sink.get().as_mut().is_some_and(resume);
         if is_lost || !found.rewrite()? {
             reached!("node.staging.not_renewable");
             self.found = None;
