@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind;
 
-use quorate_base::StateMachine;
+use quorate_base::{Disk, StateMachine};
 use quorate_kv::*;
 use quorate_testkit::disk::{Fault, MemDisk};
 
@@ -60,6 +60,31 @@ fn written_pages_leave_the_cache_and_read_pages_stay() {
         assert_eq!(kv.range(&all_keys()).unwrap().count, 150);
         assert_eq!(disk.take_reads().iter().sum::<usize>() > 8 << 20, is_released);
     }
+}
+
+#[test]
+fn a_cache_with_the_only_intact_copy_of_a_page_stays_for_a_defragmentation() {
+    let disk = MemDisk::default();
+    let mut kv = Kv::open(disk.shared(), Options::default()).unwrap();
+    write(&mut kv, 150, 60_000);
+    apply(&mut kv, &Command::Put(put("marked", vec![9; 20_000]))).unwrap();
+    write(&mut kv, 1, 60_000);
+    jobs(&mut kv, true);
+    let chunk = disk.files()["store"]
+        .chunks(512)
+        .position(|it| it == [9; 512])
+        .unwrap();
+    let file = disk.open("store", false).unwrap();
+    file.write_at(chunk as u64 * 512, b"x").unwrap();
+    file.sync().unwrap();
+    kv.scrubber()
+        .step(&ScrubPosition::default(), |_| false)
+        .unwrap_err();
+    write(&mut kv, 1, 10);
+    assert!(!flush_reopens(&disk, &mut kv));
+    kv.defragment();
+    jobs(&mut kv, true);
+    assert_intact(&kv);
 }
 
 #[test]

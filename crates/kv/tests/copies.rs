@@ -160,3 +160,13 @@ fn flushes_continue_during_a_step_of_a_scrub() {
     });
     assert_eq!((step.unwrap().unwrap().next, lengths.len()), (None, 0));
 }
+
+#[test]
+fn a_step_of_a_scrub_has_no_result_if_the_store_closes_meanwhile() {
+    let mut kv = open(&MemDisk::default(), 1 << 20);
+    run(&mut kv, &mut None, &Step::Fill(3, 10));
+    jobs(&mut kv, true);
+    let (scrubber, mut kv) = (kv.scrubber(), Some(kv));
+    let step = scrubber.step(&ScrubPosition::default(), |_| kv.take().is_none());
+    assert_eq!(step.unwrap(), None);
+}

@@ -11,6 +11,7 @@ mod list;
 mod node;
 mod orphans;
 pub(crate) mod scan;
+mod walk;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ use free_space::FreeSpace;
 pub(crate) use list::PageList;
 use node::{Link, Node, Widths, number};
 pub(crate) use orphans::RowAddress;
+use walk::{PageSource, RawRow, Walk};
 
 const FORMAT_VERSION: u8 = 3;
 pub(crate) const HEADER_BYTES: usize = 320;
@@ -76,9 +78,10 @@ pub(crate) struct Preamble {
     pub(crate) pages: Vec<(Range<u64>, Bytes)>,
 }
 
-/// Commits have two phases, so the slot at this offset has the last complete one.
-fn primary_slot(header: &[u8; HEADER_BYTES]) -> usize {
-    64 + 128 * usize::from(header[9] & 1)
+/// The offset of the last complete commit, since commits have two phases. `None` if the format is unknown.
+fn primary_slot(header: &[u8; HEADER_BYTES]) -> Option<usize> {
+    let slot = 64 + 128 * usize::from(header[9] & 1);
+    (header[slot] == FORMAT_VERSION && number(header, 12, 4)? == BLOCK).then_some(slot)
 }
 
 /// The blocks of each region's header, and of its pages.
@@ -195,11 +198,10 @@ impl Pages {
         let mut header = [0; HEADER_BYTES];
         file.read_at(0, &mut header)?;
         let field = |at, len| number(&header, at, len).expect("it is within the header");
-        let slot = primary_slot(&header);
-        if header[slot] != FORMAT_VERSION || field(12, 4) != BLOCK {
+        let Some(slot) = primary_slot(&header) else {
             let text = format!("the file `{FILE}` has an unknown format of the storage engine");
             return Err(io::Error::new(io::ErrorKind::Unsupported, text));
-        }
+        };
         let root = |flag, at| Link::of_root(&header, slot + at).filter(|_| header[slot + flag] != 0u8);
         let blocks = file.len()? / BLOCK;
         let mut pages = Pages {
@@ -286,18 +288,17 @@ impl Pages {
     }
 
     /// The encoded rows of a table in order, from this key on.
-    pub(crate) fn rows<'a>(&'a self, table: Definition, from: &'a [u8]) -> Rows<'a> {
+    /// An error stands for the rows in and below one page, and the walk continues after them.
+    pub(crate) fn rows<'a>(
+        &'a self,
+        table: Definition,
+        from: &'a [u8],
+    ) -> impl Iterator<Item = RawRow> + use<'a> {
         self.walk(self.tree(table), from)
     }
 
-    fn walk<'a>(&'a self, tree: Tree, from: &'a [u8]) -> Rows<'a> {
-        Rows {
-            pages: self,
-            widths: tree.widths,
-            from,
-            next: tree.whole(),
-            path: Vec::new(),
-        }
+    fn walk<'a>(&'a self, tree: Tree, from: &'a [u8]) -> Walk<'a, (&'a Pages, Widths)> {
+        Walk::new((self, tree.widths), tree, from)
     }
 
     /// The encoded value of a row.
@@ -384,37 +385,9 @@ impl Pages {
     }
 }
 
-/// The keys and values of a tree. An error stands for the rows in and below one page, and the walk continues after them.
-pub(crate) struct Rows<'a> {
-    pages: &'a Pages,
-    widths: Widths,
-    from: &'a [u8],
-    /// The page to enter.
-    next: Option<Subtree>,
-    /// The pages from the root down, each with the rows or children that are left.
-    path: Vec<(Subtree, Node, Range<usize>)>,
-}
-
-impl Iterator for Rows<'_> {
-    type Item = io::Result<(Bytes, Bytes)>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some(subtree) = self.next.take() {
-                let node = match self.pages.read(&subtree, self.widths) {
-                    Ok(node) => node,
-                    Err(error) => return Some(Err(error)),
-                };
-                let left = node.search(self.from)..node.len() + usize::from(!node.is_leaf());
-                self.path.push((subtree, node, left));
-            }
-            let (subtree, node, left) = self.path.last_mut()?;
-            match left.next() {
-                Some(index) if node.is_leaf() => return Some(Ok((node.key(index), node.value(index)))),
-                Some(index) => self.next = Some(subtree.child(node, index)),
-                None => drop(self.path.pop()),
-            }
-        }
+impl PageSource for (&Pages, Widths) {
+    fn node(&mut self, subtree: &Subtree, _: impl Iterator<Item = Link>) -> io::Result<Node> {
+        self.0.read(subtree, self.1)
     }
 }
 

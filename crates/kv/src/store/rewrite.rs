@@ -17,11 +17,11 @@ use redb::{ReadTransaction, ReadableDatabase, WriteTransaction};
 use crate::options::Options;
 use crate::store::backend::Backend;
 use crate::store::file::{
-    COPY_CACHE_BYTES, DiskTable, Engine, File, NEW_FILE, commit_bytes, engine, open_if_there, remove_if_there,
+    COPY_CACHE_BYTES, DiskTable, Engine, File, NEW_FILE, commit_bytes, engine, remove_if_there,
 };
 use crate::store::lock::lock;
 use crate::store::meta::Flushed;
-use crate::store::pages::scan::Committed;
+use crate::store::pages::scan::{Committed, Scan, through_engine};
 use crate::store::reserve::Reserve;
 use crate::store::row::{Definition, OnDisk, TABLES};
 use crate::store::writer::{BATCH_BYTES, Writer};
@@ -80,34 +80,22 @@ pub(crate) type SharedRewrite = Arc<Mutex<Rewrite>>;
 /// The last commit of the store.
 pub(crate) enum Source {
     File(Committed),
-    /// This is slower, but redb's cache may still have a page that is damaged in the file.
-    Cache(Box<ReadTransaction>),
+    Engine(Box<ReadTransaction>),
 }
-
-type Rows<'a> = Box<dyn Iterator<Item = io::Result<(Bytes, Bytes)>> + 'a>;
 
 impl Source {
     pub(crate) fn new(db: &Engine, backend: &Backend, is_suspect: bool) -> io::Result<Source> {
-        Ok(if is_suspect {
-            Source::Cache(Box::new(db.begin_read().map_err(engine)?))
-        } else {
-            Source::File(Committed::last(db, backend)?)
+        Ok(match Committed::last(db, backend)? {
+            Some(commit) if !is_suspect => Source::File(commit),
+            _ => Source::Engine(Box::new(db.begin_read().map_err(engine)?)),
         })
     }
 
-    fn rows<'a>(&'a self, table: Definition, from: &'a [u8]) -> io::Result<Rows<'a>> {
-        let table = match self {
-            Source::File(commit) => return Ok(Box::new(commit.rows(table, from)?)),
-            Source::Cache(txn) => open_if_there(txn, table)?,
-        };
-        let rows = table
-            .map(|table| table.range(from..))
-            .transpose()
-            .map_err(engine)?;
-        Ok(Box::new(rows.into_iter().flatten().map(|row| {
-            let (key, value) = row.map_err(engine)?;
-            Ok([key, value].map(|raw| Bytes::copy_from_slice(raw.value())).into())
-        })))
+    fn rows<'a>(&'a self, table: Definition, from: &'a [u8]) -> io::Result<Scan<'a>> {
+        match self {
+            Source::File(commit) => commit.rows(table, from),
+            Source::Engine(txn) => through_engine(txn, table, from),
+        }
     }
 }
 

@@ -66,8 +66,8 @@ pub(crate) struct View {
     /// Stores of earlier releases have none.
     pieces: Option<RawTable>,
     recent: Recent,
-    /// The same tables, for scans.
-    committed: Committed,
+    /// The same tables, for scans, unless their format is unknown.
+    committed: Option<Committed>,
     /// No change on disk is later.
     revision: i64,
     spans: Mutex<Spans>,

@@ -6,18 +6,36 @@ use std::ops::Range;
 use std::sync::Weak;
 
 use bytes::Bytes;
-use redb::{StorageBackend, TableHandle};
+use redb::{ReadTransaction, StorageBackend, TableHandle};
 
 use super::node::{Link, Node};
-use super::{FORMAT_VERSION, HEADER_BYTES, Regions, Subtree, Tree, primary_slot};
+use super::walk::{PageSource, RawRow, Walk};
+use super::{HEADER_BYTES, Regions, Subtree, Tree, primary_slot};
 use crate::store::backend::Backend;
 use crate::store::checked::damage_error;
-use crate::store::file::{Engine, engine};
+use crate::store::file::{Engine, engine, open_if_there};
 use crate::store::layout::{BLOCK, place};
 use crate::store::row::Definition;
 
 /// Pages are read together up to this many blocks, which stay in the processor's cache until they are used.
 const RUN_BLOCKS: u64 = 16;
+
+/// The rows of a table in order. A row may share its memory with the pages that were read together.
+pub(crate) type Scan<'a> = Box<dyn Iterator<Item = RawRow> + Send + Sync + 'a>;
+
+/// Like [`Committed::rows`], but slower. It works with any format, and redb's cache may have a page that is damaged in the file.
+pub(crate) fn through_engine<'a>(
+    txn: &ReadTransaction,
+    table: Definition,
+    from: &'a [u8],
+) -> io::Result<Scan<'a>> {
+    let rows = open_if_there(txn, table)?.map(|table| table.range(from..));
+    let rows = rows.transpose().map_err(engine)?;
+    Ok(Box::new(rows.into_iter().flatten().map(|row| {
+        let (key, value) = row.map_err(engine)?;
+        Ok([key, value].map(|raw| Bytes::copy_from_slice(raw.value())).into())
+    })))
+}
 
 /// The tables as of one commit. If the file changes meanwhile, a read transaction of that commit must pin the pages.
 pub(crate) struct Committed {
@@ -29,23 +47,16 @@ pub(crate) struct Committed {
 }
 
 impl Committed {
-    /// The last commit. No other may be under way. This does not read the disk.
-    pub(crate) fn last(db: &Engine, backend: &Backend) -> io::Result<Committed> {
+    /// The last commit, or `None` if its format is unknown. No other may be under way. This does not read the disk.
+    pub(crate) fn last(db: &Engine, backend: &Backend) -> io::Result<Option<Committed>> {
         let mut header = [0; HEADER_BYTES];
         backend.read(0, &mut header)?;
-        let slot = &header[primary_slot(&header)..];
-        if slot[0] != FORMAT_VERSION {
-            return Err(io::Error::new(
-                io::ErrorKind::Unsupported,
-                "unknown format of the storage engine",
-            ));
-        }
-        Ok(Committed {
+        Ok(primary_slot(&header).map(|slot| Committed {
             open: db.while_open(),
             backend: backend.clone(),
             regions: Regions::of(&header),
-            root: Link::of_root(slot, 8).filter(|_| slot[1] != 0),
-        })
+            root: Link::of_root(&header, slot + 8).filter(|_| header[slot + 1] != 0),
+        }))
     }
 
     /// The encoded rows of a table in order, from this key on. A missing table has none.
@@ -64,14 +75,12 @@ impl Committed {
     }
 
     fn scan<'a>(&'a self, tree: Tree, from: &'a [u8]) -> io::Result<Scan<'a>> {
-        Ok(Scan {
+        let source = ReadAhead {
             commit: self,
             file_blocks: self.backend.len()? / BLOCK,
-            from,
-            pending: Vec::from_iter(tree.whole()),
-            leaf: None,
             ahead: (0, Bytes::new()),
-        })
+        };
+        Ok(Box::new(Walk::new(source, tree, from)))
     }
 
     fn read(&self, blocks: Range<u64>) -> io::Result<Bytes> {
@@ -89,22 +98,17 @@ impl Committed {
     }
 }
 
-/// The keys and values of a table. Each shares its memory with the pages that were read together.
-pub(crate) struct Scan<'a> {
+struct ReadAhead<'a> {
     commit: &'a Committed,
     file_blocks: u64,
-    from: &'a [u8],
-    /// The pages to enter. The next one is last.
-    pending: Vec<Subtree>,
-    /// The current leaf, and its rows that are left.
-    leaf: Option<(Node, Range<usize>)>,
     /// The number of the first block that was read ahead, and whole pages from there on.
     ahead: (u64, Bytes),
 }
 
-impl Scan<'_> {
+impl PageSource for ReadAhead<'_> {
     /// Reads ahead only pages that come next in the tree. A free block may have a wrong checksum.
-    fn read(&mut self, blocks: &Range<u64>) -> io::Result<Bytes> {
+    fn node(&mut self, subtree: &Subtree, siblings: impl Iterator<Item = Link>) -> io::Result<Node> {
+        let blocks = self.commit.regions.blocks_of(subtree.link.page);
         if blocks.end > self.file_blocks {
             return Err(self
                 .commit
@@ -113,8 +117,8 @@ impl Scan<'_> {
         let len = ((blocks.end - blocks.start) * BLOCK) as usize;
         if self.ahead.0 != blocks.start || self.ahead.1.len() < len {
             let mut run = blocks.clone();
-            for next in self.pending.iter().rev() {
-                let next = self.commit.regions.blocks_of(next.link.page);
+            for next in siblings {
+                let next = self.commit.regions.blocks_of(next.page);
                 if next.start != run.end || next.end > self.file_blocks.min(run.start + RUN_BLOCKS) {
                     break;
                 }
@@ -123,42 +127,12 @@ impl Scan<'_> {
             self.ahead.1 = self.commit.read(run)?;
         }
         self.ahead.0 = blocks.end;
-        Ok(self.ahead.1.split_to(len))
-    }
-
-    fn enter(&mut self, subtree: &Subtree) -> io::Result<()> {
-        let blocks = self.commit.regions.blocks_of(subtree.link.page);
-        let node = Node::parse(self.read(&blocks)?, [None; 2]);
-        let Some(node) = node.filter(|node| node.is_sorted() && subtree.admits(node)) else {
-            let bytes = place(blocks.start)..place(blocks.end - 1) + BLOCK;
-            return Err(self.commit.damaged(bytes, "malformed or misplaced page"));
-        };
-        let (first, len) = (node.search(self.from), node.len());
-        if node.is_leaf() {
-            self.leaf = Some((node, first..len));
-        } else {
-            let children = (first..=len).rev().map(|index| subtree.child(&node, index));
-            self.pending.extend(children);
-        }
-        Ok(())
-    }
-}
-
-impl Iterator for Scan<'_> {
-    type Item = io::Result<(Bytes, Bytes)>;
-
-    fn next(&mut self) -> Option<Self::Item> {
-        loop {
-            if let Some((leaf, left)) = &mut self.leaf
-                && let Some(index) = left.next()
-            {
-                return Some(Ok((leaf.key(index), leaf.value(index))));
-            }
-            let subtree = self.pending.pop()?;
-            if let Err(error) = self.enter(&subtree) {
-                return Some(Err(error));
-            }
-        }
+        let node = Node::parse(self.ahead.1.split_to(len), [None; 2]);
+        node.filter(|node| node.is_sorted() && subtree.admits(node))
+            .ok_or_else(|| {
+                let bytes = place(blocks.start)..place(blocks.end - 1) + BLOCK;
+                self.commit.damaged(bytes, "malformed or misplaced page")
+            })
     }
 }
 
@@ -174,6 +148,33 @@ mod tests {
     use crate::store::row::TABLES;
 
     #[test]
+    fn a_scan_fails_at_a_misplaced_page_and_once_the_database_is_closed() {
+        let file = File::begin(&MemDisk::default(), &Options::default(), None).unwrap();
+        let txn = begin(&file.db).unwrap();
+        for n in [8, 9] {
+            txn.open_table(TABLES[0])
+                .unwrap()
+                .insert(&[n][..], &[n; 3000][..])
+                .unwrap();
+        }
+        txn.commit().unwrap();
+        let commit = Committed::last(&file.db, &file.backend).unwrap().unwrap();
+        let [first, second] = [8, 9].map(|n| {
+            (1..300)
+                .find(|block| commit.read(*block..block + 1).is_ok_and(|page| page[2000] == n))
+                .unwrap()
+        });
+        file.backend
+            .write(second * BLOCK, &commit.read(first..first + 1).unwrap())
+            .unwrap();
+        let rows = commit.rows(TABLES[0], &[]).unwrap();
+        assert_eq!(Vec::from_iter(rows.map(|row| row.is_ok())), [true, false]);
+        drop(file);
+        let closed = engine(redb::Error::DatabaseClosed).to_string();
+        assert_eq!(commit.read(first..first + 1).unwrap_err().to_string(), closed);
+    }
+
+    #[test]
     fn a_scan_has_the_rows_of_its_read_transaction_after_later_commits() {
         let file = File::begin(&MemDisk::default(), &Options::default(), None).unwrap();
         let (mut random, mut readers) = (Random(1), Vec::new());
@@ -187,17 +188,15 @@ mod tests {
             }
             drop(table);
             txn.commit().unwrap();
-            let commit = Committed::last(&file.db, &file.backend).unwrap();
+            let commit = Committed::last(&file.db, &file.backend).unwrap().unwrap();
             readers.insert(0, (file.db.begin_read().unwrap(), commit));
             readers.truncate(3);
 
             let (txn, commit) = readers.last().unwrap();
             let from = format!("{:0200}", random.below(300));
-            let table = txn.open_table(TABLES[0]).unwrap();
-            let rows = table.range(from.as_bytes()..).unwrap().map(Result::unwrap);
-            let rows = rows.map(|(key, value)| [key, value].map(|raw| Bytes::copy_from_slice(raw.value())));
+            let rows = through_engine(txn, TABLES[0], from.as_bytes()).unwrap();
             let scan = commit.rows(TABLES[0], from.as_bytes()).unwrap();
-            assert!(scan.map(|row| <[Bytes; 2]>::from(row.unwrap())).eq(rows));
+            assert!(scan.map(Result::unwrap).eq(rows.map(Result::unwrap)));
             assert_eq!(
                 commit.rows(Definition::new("just missing"), &[]).unwrap().count(),
                 0

@@ -6,7 +6,9 @@ use quorate_testkit::disk::MemDisk;
 
 use super::record::Head;
 use super::*;
-use crate::store::layout::BLOCK;
+use crate::store::file::FILE;
+use crate::store::layout::{BLOCK, place};
+use crate::store::pages::{Checks, Pages};
 use crate::store::row::Keys;
 use crate::{Command, Kv, PutRequest, ScrubPosition};
 
@@ -153,12 +155,18 @@ fn what_a_page_holds_after_its_rows_is_not_sent() {
 }
 
 #[test]
-fn an_unknown_format_of_the_engine_is_sent_by_rows() {
-    let kv = source(|_| {});
-    let (file, mut header) = (kv.store.file.backend.file(), [0; 320]);
-    file.read_at(0, &mut header).unwrap();
+fn an_unknown_format_of_the_engine_is_hashed_and_sent_by_rows() {
+    use redb::StorageBackend;
+
+    let mut kv = source(|_| {});
+    let (store, mut header) = (&mut kv.store, [0; 320]);
+    store.file.backend.read(0, &mut header).unwrap();
     (header[64], header[192]) = (4, 4);
-    file.write_at(0, &header).unwrap();
+    store.file.backend.write(0, &header).unwrap();
+    store.file.backend.sync_data().unwrap();
+    let view = crate::store::view::View::new(&store.file, &store.flushed).unwrap();
+    let _pinnable = std::mem::replace(&mut store.view, view.into());
+    assert_eq!(kv.hash(), source(|_| {}).hash());
     let stream = stream(&kv).unwrap();
     assert!(stream.starts_with(MAGIC));
     assert_eq!(restore(&kv, &stream).unwrap().hash(), source(|_| {}).hash());
@@ -192,6 +200,126 @@ fn pages_that_are_lost_before_the_restore_are_reported_as_damage() {
         assert!(Damage::of(&error).is_some(), "{error}");
         sink.discard().unwrap();
     }
+}
+
+#[test]
+fn a_record_that_is_out_of_bounds_is_refused() {
+    let kv = source(|_| {});
+    let records = records(&stream(&kv).unwrap());
+    let blocks = Head::decode(&records[1]).unwrap().block;
+    let refusal = |at: usize, tag, page, bytes: &[u8]| {
+        let mut changed = records[..at].concat();
+        record::put(&mut changed, tag, page, bytes);
+        changed.extend(records[at..].concat());
+        let restored = open(&MemDisk::default()).restore(kv.applied(), &mut &changed[..]);
+        restored.unwrap_err().to_string()
+    };
+    assert!(refusal(2, record::SYSTEM, 1..2, &[0; 4097]).contains("out of bounds"));
+    for page in [0..1, blocks..blocks + 1] {
+        assert!(refusal(2, record::SYSTEM, page, &[]).contains("out of place"));
+    }
+    let header = &records[1][Head::BYTES..];
+    assert!(refusal(1, record::HEADER, blocks + 1..blocks + 1, header).contains("header is corrupt"));
+}
+
+#[test]
+fn a_checkpoint_needs_all_pages_and_its_own_file() {
+    let (kv, disk) = (source(|_| {}), MemDisk::default());
+    let (records, mut copy) = (records(&stream(&kv).unwrap()), open(&disk));
+    let mut sink = copy.snapshot_sink().unwrap();
+    sink.write(&records[..records.len() - 3].concat()).unwrap();
+    let early = [&sink.sync().unwrap()[..], records.last().unwrap()].concat();
+    sink.write(&records[records.len() - 3..].concat()).unwrap();
+    let mut foreign = sink.sync().unwrap();
+    foreign[receiver::CHECKPOINT.len() + 1] ^= 1;
+    sink.resume(&foreign).unwrap_err();
+    for checkpoint in [early, foreign] {
+        copy.restore(kv.applied(), &mut &checkpoint[..]).unwrap_err();
+    }
+}
+
+#[test]
+fn the_pages_before_a_checkpoint_survive_a_crash() {
+    let (kv, disk) = (source(|_| {}), MemDisk::default());
+    let mut sink = open(&disk).snapshot_sink().unwrap();
+    sink.write(&stream(&kv).unwrap()).unwrap();
+    let checkpoint = sink.sync().unwrap();
+    for seed in 0..20 {
+        let mut copy = open(&disk.after_random_crash(seed));
+        copy.restore(kv.applied(), &mut &checkpoint[..]).unwrap();
+        assert_eq!(copy.hash(), kv.hash());
+    }
+}
+
+#[test]
+fn the_receiver_reads_the_pages_of_the_engine_again_at_the_end() {
+    let (records, disk) = (records(&stream(&source(|_| {})).unwrap()), MemDisk::default());
+    let (pages, end) = records.split_at(records.len() - 2);
+    let mut sink = open(&disk).snapshot_sink().unwrap();
+    sink.write(&pages.concat()).unwrap();
+    let file = disk.open(receiver::INCOMING, false).unwrap();
+    file.write_at(place(Head::decode(&records[2]).unwrap().block), b"x")
+        .unwrap();
+    sink.write(&end.concat()).unwrap();
+    Receiver::generation_in(&mut &sink.sync().unwrap()[..]).unwrap_err();
+}
+
+#[test]
+fn a_tail_must_follow_its_pages_in_order() {
+    let kv = source(|_| {});
+    let records = records(&stream(&kv).unwrap());
+    for (index, revisions, is_valid) in [(52, [52, 53], true), (49, [52, 53], false), (52, [53, 52], false)] {
+        let (mut state, at) = (kv.store.flushed.clone(), LogId::new(1, index));
+        (state.meta.applied, state.meta.revision) = (at, 53);
+        let mut tail = Output::of(&state);
+        for (revision, deletion) in revisions.into_iter().zip([b"\x03001", b"\x03002"]) {
+            let mut key = Vec::new();
+            Changes::put_key(&(revision, 0), &mut key);
+            tail.row(wire::EVENTS, &key, deletion);
+        }
+        tail.trailer();
+        let stream = [&records[..records.len() - 1].concat(), &tail.buffer[..]].concat();
+        let restored = open(&MemDisk::default()).restore(at, &mut &stream[..]);
+        assert_eq!(restored.is_ok(), is_valid, "{index}, {revisions:?}: {restored:?}");
+    }
+}
+
+#[test]
+fn a_tail_that_is_added_twice_changes_nothing() {
+    let (kv, disk) = (source(|_| {}), MemDisk::default());
+    let mut sink = open(&disk).snapshot_sink().unwrap();
+    sink.write(&stream(&kv).unwrap()).unwrap();
+    let checkpoint = sink.sync().unwrap();
+    for _ in 0..2 {
+        let mut copy = open(&disk);
+        copy.restore(kv.applied(), &mut &checkpoint[..]).unwrap();
+        assert_eq!(copy.hash(), kv.hash());
+        // The event has the previous version, which it finds by the links of its change.
+        let [copied, original] = [&copy, &kv].map(|kv| kv.history(52, usize::MAX, true).unwrap().events);
+        assert_eq!(copied, original);
+        scrub(&copy).unwrap();
+        drop(copy);
+        disk.rename(FILE, receiver::INCOMING).unwrap();
+    }
+}
+
+#[test]
+fn only_the_file_that_the_store_uses_can_be_pinned() {
+    let disk = MemDisk::default();
+    let mut kv = open(&disk);
+    let can_hold = |kv: &Kv| {
+        let pages = Pages::open(disk.open(FILE, false).unwrap(), Checks::All).unwrap();
+        kv.store.shared.pins.hold(&pages).is_some()
+    };
+    assert!(can_hold(&kv));
+    kv.defragment();
+    kv.job(true).unwrap()().unwrap();
+    assert!(!can_hold(&kv));
+
+    let mut kv = source(|_| {});
+    let (copy, mut reader) = (stream(&kv).unwrap(), kv.snapshot_for_peer().unwrap());
+    kv.restore(kv.applied(), &mut &copy[..]).unwrap();
+    assert!(reader.read_chunk(100).unwrap().starts_with(MAGIC));
 }
 
 proptest! {

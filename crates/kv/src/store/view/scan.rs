@@ -5,7 +5,7 @@ use std::ops::Bound::Unbounded;
 use super::{Found, Layers, Lower, ReadError, Rows, Slot, Value, View};
 use crate::codec::DecodeError;
 use crate::store::chain::Place;
-use crate::store::pages::scan::Scan;
+use crate::store::pages::scan::{Scan, through_engine};
 use crate::store::pieces::{self, Pieces};
 use crate::store::row::{Change, Changes, OnDisk, Row};
 
@@ -41,7 +41,11 @@ impl Found<'_, Changes> {
 
 impl View {
     fn scan<T: OnDisk>(&self) -> Result<Scan<'_>, ReadError> {
-        self.committed.rows(T::TABLE, &[]).map_err(ReadError)
+        let rows = match &self.committed {
+            Some(commit) => commit.rows(T::TABLE, &[]),
+            None => through_engine(&self.txn, T::TABLE, &[]),
+        };
+        rows.map_err(ReadError)
     }
 
     pub(crate) fn scan_pieces(&self) -> Result<PieceScan<'_>, ReadError> {
