@@ -155,4 +155,5 @@ def snapshots(run: Run) -> None:
             run.sleep(0.1, 0.6)
             faults.cut_power(victim)
             victim.start()
-        cluster.wait(f"{victim.name} to restore a snapshot", lambda: "restored the snapshot" in victim.log_text())
+        # The power may fail between the end of the restore and the line that reports it.
+        cluster.wait(f"{victim.name} to restore a snapshot", lambda: "restoring a snapshot" in victim.log_text() and cluster.serves(victim))

@@ -293,7 +293,11 @@ async fn a_member_with_a_full_disk_withdraws_and_resumes_from_a_snapshot() {
     // The store has 60 MiB, and one copy of it must be enough. The old
     // store, its reserve and the log may take part of the freed space first, so each failed transfer frees more.
     let taken = ballast.metadata().expect("its size").len();
-    let failures = |full: &Server| full.log_text().matches("cannot stage a snapshot").count() as u64;
+    let failures = |full: &Server| {
+        let log = full.log_text();
+        (log.matches("cannot stage a snapshot").count() + log.matches("cannot restore the snapshot").count())
+            as u64
+    };
     let earlier = failures(full);
     wait_for("the snapshot to be installed", async || {
         assert!(full.ended().is_none(), "{}", full.log_text());

@@ -108,8 +108,9 @@ fn metrics(server: &Server) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_requested_scrub_repairs_a_follower_and_the_others_notice_nothing() {
-    // No election may disturb the writers on a busy machine.
-    let cluster = Cluster::start("repair-follower", 3, &["--election-timeout=2000"]).await;
+    // No election may disturb the writers on a busy machine. The background scrub after a copy could repair the log first.
+    let flags = ["--election-timeout=2000", "--scrub-interval=0"];
+    let cluster = Cluster::start("repair-follower", 3, &flags).await;
     put_value(&cluster.servers).await;
     let at = cluster.leader().await;
     let [leader, damaged, other] = [0, 1, 2].map(|n| &cluster.servers[(at + n) % 3]);

@@ -48,9 +48,10 @@ async fn a_member_with_a_corrupt_identity_gets_a_new_id_and_keeps_its_old_data()
     let (first, second) = (members[0].next_start().await, members[1].next_start().await);
     let third = members[2].next_start().await;
     // A leader that shuts down may get an entry of its successor's term, and not learn that term's history.
-    if third.status().leader == Some(NodeId(3)) {
-        third.transfer(Some(NodeId(1))).await.unwrap();
-    }
+    within(async {
+        while third.status().leader == Some(NodeId(3)) && third.transfer(Some(NodeId(1))).await.is_err() {}
+    })
+    .await;
     let count = commit(&third, b"one").await.unwrap();
     // Without a history there is no proof that the cluster has the old data.
     until(|| third.repair_status().history.id.is_some()).await;
