@@ -264,12 +264,7 @@ impl Cluster<'_> {
                     }
                 }
             });
-            if let Some(Some(result)) = scrubbed.await
-                && result.damage.iter().any(|it| it.contains("the replaced store"))
-            {
-                let mut forgeries = self.ledger.forgeries.borrow_mut();
-                forgeries.contradicted_spares.insert(machine.label.clone());
-            }
+            scrubbed.await;
         }
         self.compare().await;
     }
@@ -367,11 +362,9 @@ impl Cluster<'_> {
                 .await
                 .ok_or("a healthy member gives no report")?
                 .kept;
-            let has_kept_spare = ledger
-                .forgeries
-                .borrow()
-                .contradicted_spares
-                .contains(&machine.label);
+            // The scrub that follows a copy may find this before the operator's does.
+            let finding = "the store differs from the one that it has replaced";
+            let has_kept_spare = !self.world.journal.after(&machine.label, finding).is_empty();
             let is_store = |path: &str| path.contains(&format!("store{OUTVOTED}"));
             was_disputed |= kept.iter().filter(|it| is_store(&it.path)).count() > usize::from(has_kept_spare);
             let is_reported = |name: &str| kept.iter().any(|kept| kept.path.ends_with(name));

@@ -39,8 +39,6 @@ pub struct Forgeries {
     all: Vec<Forgery>,
     /// The members that have differed in a comparison since the last forgery. Their stores must not become spares.
     pub differed: BTreeSet<String>,
-    /// The members whose scrubs have found that the spare contradicts the store.
-    pub contradicted_spares: BTreeSet<String>,
     /// The proof that copies which nobody could recognize have won a comparison for a falsified store.
     silent_vote: Option<String>,
     /// The writes that damage to its store has left only in each member's log.
