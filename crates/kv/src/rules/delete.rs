@@ -357,17 +357,6 @@ impl Writes<'_> {
             })
     }
 
-    /// The memory from which a cascade becomes a record. The record counts as this much, so that the backlog limits
-    /// their number. On a full disk the backlog is ignored, and a record is worth its share of all that may wait.
-    fn record_bytes(&self) -> usize {
-        if self.kv.is_short_of_memory() {
-            self.large_bytes()
-                .min(self.kv.max_unflushed_bytes() / MAX_BULK_DELETES)
-        } else {
-            self.large_bytes()
-        }
-    }
-
     fn resolve_if_small(&self, cascade: &(dyn Cascade + 'static)) -> Result<Option<Vec<Write>>, Unreadable> {
         let layers = self.kv.store.layers();
         let may_seal = layers.active.bulk_deletes().count() < MAX_BULK_DELETES;
@@ -378,7 +367,7 @@ impl Writes<'_> {
                 bytes += CHANGE_BYTES + write.key.len() + write.value_bytes();
                 writes.push(write);
             }
-            if may_seal && bytes >= self.record_bytes() {
+            if may_seal && bytes >= self.large_bytes() {
                 return Ok(None);
             }
         }
@@ -413,7 +402,8 @@ impl Writes<'_> {
         let first = self.take_places(keys.count);
         self.kv
             .record_unlisted(first, keys.count, &changed.lowest, &changed.highest);
-        let min_bytes = self.record_bytes();
+        // It counts as much as any large command, so that the backlog limits the number of records.
+        let min_bytes = self.large_bytes();
         let (kind, end) = (RunKind::Cascade(cascade), Bytes::new());
         let table = self.kv.store.active_mut();
         table.note_deleted(self.main, deleted);

@@ -10,7 +10,12 @@ impl Kv {
     /// What the node must do to bound the memory tables.
     #[doc(hidden)]
     pub fn overflow_level(&self) -> Overflow {
-        let (max_bytes, active) = (self.max_unflushed_bytes(), self.store.active());
+        let (options, active) = (self.store.options(), self.store.active());
+        // Unlike the backlog, the cache keeps growing with the memory limit.
+        let max_bytes = options
+            .backlog_bytes
+            .max(options.cache_bytes / 4)
+            .saturating_mul(3);
         let records = active.bulk_deletes().count();
         let has_used =
             |bytes, sixths| bytes >= max_bytes / 6 * sixths || records >= MAX_BULK_DELETES / 6 * sixths;
@@ -30,15 +35,6 @@ impl Kv {
     /// Whether the disk is full, and so much waits that deletes should save memory rather than time.
     pub(super) fn is_short_of_memory(&self) -> bool {
         self.store.space_low() && self.unflushed_bytes() >= self.store.options().backlog_bytes
-    }
-
-    pub(super) fn max_unflushed_bytes(&self) -> usize {
-        let options = self.store.options();
-        // Unlike the backlog, the cache keeps growing with the memory limit.
-        options
-            .backlog_bytes
-            .max(options.cache_bytes / 4)
-            .saturating_mul(3)
     }
 
     fn unflushed_bytes(&self) -> usize {

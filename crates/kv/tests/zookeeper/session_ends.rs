@@ -4,7 +4,6 @@ use std::sync::{Arc, Mutex};
 
 use proptest::collection::vec;
 use proptest::prelude::*;
-use quorate_base::machine::Overflow;
 use quorate_testkit::campaign::short_or_full;
 
 use super::*;
@@ -134,50 +133,6 @@ fn the_end_of_a_large_session_takes_little_memory() {
     let nodes = Vec::from_iter((0..1200).map(|n| (path(n), n % 2)));
     let grown = compare(16 << 10, &nodes);
     assert!(grown < 20 << 10, "{grown} bytes");
-}
-
-#[test]
-fn forty_sessions_of_any_size_can_end_on_a_full_disk() {
-    // The proportions are those of a small memory limit. A large session has 20 nodes.
-    let tight = Options {
-        flush_bytes: 32 << 10,
-        backlog_bytes: 64 << 10,
-        cache_bytes: 0,
-        slack_bytes: 0,
-        ..Options::default()
-    };
-    let hashes = [tight, Options::default()].map(|options| {
-        let (disk, sessions) = (MemDisk::default(), SESSION..SESSION + 40);
-        let mut kv = Kv::open(disk.shared(), options).unwrap();
-        for session in sessions.clone() {
-            run(
-                &mut kv,
-                &Command::Attach(Attach {
-                    session,
-                    ..NEW_SESSION
-                }),
-            );
-            let nodes =
-                (0..1 + session % 3 * 12).map(|n| create(&format!("/{session}-{n}"), Mode::Ephemeral(0)));
-            run(&mut kv, &batch(writer(session), vec![nodes.collect()]));
-        }
-        jobs(&mut kv, true);
-        disk.full_after(Some(0));
-        for session in sessions {
-            assert!(
-                kv.overflow_level() < Overflow::RefuseCommands,
-                "after {}",
-                session - SESSION
-            );
-            run(&mut kv, &Command::Close(writer(session)));
-            jobs(&mut kv, true);
-        }
-        disk.full_after(None);
-        jobs(&mut kv, true);
-        assert_intact(&kv);
-        kv.hash().unwrap()
-    });
-    assert_eq!(hashes[0], hashes[1]);
 }
 
 #[test]
