@@ -49,7 +49,10 @@ async fn a_member_with_a_corrupt_identity_gets_a_new_id_and_keeps_its_old_data()
     let third = members[2].next_start().await;
     // A leader that shuts down may get an entry of its successor's term, and not learn that term's history.
     within(async {
-        while third.status().leader == Some(NodeId(3)) && third.transfer(Some(NodeId(1))).await.is_err() {}
+        while third.status().leader.is_none_or(|leader| leader == NodeId(3)) {
+            let _ = third.transfer(Some(NodeId(1))).await;
+            tokio::task::yield_now().await;
+        }
     })
     .await;
     let count = commit(&third, b"one").await.unwrap();
