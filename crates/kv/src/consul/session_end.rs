@@ -15,6 +15,21 @@ use crate::types::EventKind;
 #[derive(Debug)]
 pub(super) struct SessionEnd(pub Session);
 
+impl SessionEnd {
+    fn step(&self, row: Bytes) -> Step {
+        let kind = match self.0.behavior {
+            Behavior::Delete => EventKind::Delete,
+            Behavior::Release => EventKind::Put,
+        };
+        let name = row.slice(KEY_PREFIX.len()..);
+        let delay = self
+            .created_prefix()
+            .map(|prefix| (row_key(prefix, &name), EventKind::Put));
+        let writes = [(row, kind)].into_iter().chain(delay).collect();
+        Step { name, writes }
+    }
+}
+
 impl Cascade for SessionEnd {
     fn lease(&self) -> i64 {
         self.0.id.lease()
@@ -37,23 +52,12 @@ impl Cascade for SessionEnd {
             Bound::Included((self.lease(), row_key(KEY_PREFIX, from))),
             Bound::Excluded((self.lease(), prefix_end(KEY_PREFIX))),
         );
-        let kind = match self.0.behavior {
-            Behavior::Delete => EventKind::Delete,
-            Behavior::Release => EventKind::Put,
-        };
-        Ok(Box::new(before.range::<Attached>(&bounds)?.map(move |row| {
-            let (_, row) = row?.key;
-            let name = row.slice(KEY_PREFIX.len()..);
-            let delay = self
-                .created_prefix()
-                .map(|prefix| (row_key(prefix, &name), EventKind::Put));
-            let writes = [(row, kind)].into_iter().chain(delay).collect();
-            Ok(Step { name, writes })
-        })))
+        let rows = before.range::<Attached>(&bounds)?;
+        Ok(Box::new(rows.map(|row| Ok(self.step(row?.key.1)))))
     }
 
-    fn step_of(&self, _: Layers<'_>, key: &Bytes, lease: i64) -> Result<Option<Bytes>, ReadError> {
-        Ok((lease == self.lease() && key.starts_with(KEY_PREFIX)).then(|| key.slice(KEY_PREFIX.len()..)))
+    fn step_of(&self, _: Layers<'_>, key: &Bytes, lease: i64) -> Result<Option<Step>, ReadError> {
+        Ok((lease == self.lease() && key.starts_with(KEY_PREFIX)).then(|| self.step(key.clone())))
     }
 
     fn value(&self, before: Layers<'_>, key: &Bytes, old: Option<Version>) -> Result<Bytes, ReadError> {

@@ -360,16 +360,25 @@ impl Writes<'_> {
     fn resolve_if_small(&self, cascade: &(dyn Cascade + 'static)) -> Result<Option<Vec<Write>>, Unreadable> {
         let layers = self.kv.store.layers();
         let may_seal = layers.active.bulk_deletes().count() < MAX_BULK_DELETES;
-        let (mut writes, mut bytes) = (Vec::new(), 0);
+        let max_bytes = if may_seal { self.large_bytes() } else { usize::MAX };
+        // The keys alone usually decide, and are much quicker to read.
+        let (mut keys, mut writes, mut bytes) = (Vec::new(), Vec::new(), 0);
         for step in cascade.steps(layers, &[])? {
             for write in step?.writes {
-                let write = cascade.resolve(layers, write, self.main)?;
-                bytes += CHANGE_BYTES + write.key.len() + write.value_bytes();
-                writes.push(write);
+                bytes += CHANGE_BYTES + write.0.len();
+                keys.push(write);
             }
-            if may_seal && bytes >= self.large_bytes() {
+            if bytes >= max_bytes {
                 return Ok(None);
             }
+        }
+        for write in keys {
+            let write = cascade.resolve(layers, write, self.main)?;
+            bytes += write.value_bytes();
+            if bytes >= max_bytes {
+                return Ok(None);
+            }
+            writes.push(write);
         }
         Ok(Some(writes))
     }
@@ -382,12 +391,16 @@ impl Writes<'_> {
         for (number, step) in cascade.steps(layers, &[])?.enumerate() {
             let (step, mut bytes) = (step?, 0);
             sizes.resize(step.writes.len(), 0);
-            for (write @ (key, kind), size) in step.writes.iter().zip(&mut sizes) {
+            for ((key, kind), size) in step.writes.iter().zip(&mut sizes) {
                 changed.add(key);
                 let value_bytes = if *kind == EventKind::Put {
                     if !cascade.has_similar_steps() || number % SAMPLE_STEPS == 0 || *size > MAX_SAMPLE_BYTES
                     {
-                        *size = cascade.resolve(layers, write.clone(), self.main)?.value_bytes();
+                        *size = cascade.value(layers, key, layers.current(key)?)?.len();
+                    }
+                    // Other sessions may change this key too, and each then needs the place of this change.
+                    if !cascade.has_similar_steps() {
+                        keys.prefer_next();
                     }
                     *size
                 } else {

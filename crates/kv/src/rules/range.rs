@@ -350,8 +350,7 @@ impl<'a> Reader<'a> {
 
     /// The version that was put at `at`, which an existing key names.
     pub(crate) fn version(&self, at: Place) -> Result<Version, ReadError> {
-        let put = self.layers.put(&at)?;
-        put.ok_or_else(|| self.layers.view.lacks_change(at))
+        self.layers.version(at)
     }
 
     /// Walks back the chain from `next` to the last change not after `bound`, which is at an uncompacted

@@ -265,6 +265,11 @@ impl Census {
         self.passed += 1;
     }
 
+    /// Makes the next key as likely to be indexed as a whole stride of others.
+    pub(crate) fn prefer_next(&mut self) {
+        self.passed += MIN_STRIDE - 1;
+    }
+
     /// Adds the next key, which stands for some changes with these [`row_bytes`].
     pub(crate) fn add(&mut self, key: &[u8], changes: u32, row_bytes: u64) {
         self.pass();

@@ -43,8 +43,8 @@ pub(crate) trait Cascade: Debug + Send + Sync {
     /// The steps whose names are at least `from`, in the order of their names.
     fn steps<'a>(&'a self, before: Layers<'a>, from: &[u8]) -> Result<Boxed<'a, Step>, ReadError>;
 
-    /// The name of the step that changes an existing key with this lease, unless the key has the created prefix.
-    fn step_of(&self, before: Layers<'_>, key: &Bytes, lease: i64) -> Result<Option<Bytes>, ReadError>;
+    /// The step that changes an existing key with this lease, unless the key has the created prefix.
+    fn step_of(&self, before: Layers<'_>, key: &Bytes, lease: i64) -> Result<Option<Step>, ReadError>;
 
     /// The value that is put to a key, whose value so far is `old`.
     fn value(&self, before: Layers<'_>, key: &Bytes, old: Option<Version>) -> Result<Bytes, ReadError>;
@@ -54,14 +54,17 @@ impl dyn Cascade {
     /// What a put at `revision` writes to a key with this row, except for the value.
     pub(crate) fn version(&self, latest: Option<&Latest>, revision: i64) -> Version {
         let existing = latest.filter(|latest| !latest.is_tombstone());
-        let lease = existing
-            .map(|latest| latest.lease)
-            .filter(|lease| *lease != self.lease());
+        self.next_version(existing.map(|row| (row.create, row.version, row.lease)), revision)
+    }
+
+    /// The same for the create revision, version and lease of an existing key.
+    pub(crate) fn next_version(&self, existing: Option<(i64, i64, i64)>, revision: i64) -> Version {
+        let (create, version, lease) = existing.unwrap_or((revision, 0, 0));
         Version {
-            create: existing.map_or(revision, |latest| latest.create),
+            create,
             modified: revision,
-            version: existing.map_or(0, |latest| latest.version) + 1,
-            lease: lease.unwrap_or(0),
+            version: version + 1,
+            lease: if lease == self.lease() { 0 } else { lease },
             value: Bytes::new(),
         }
     }
@@ -76,13 +79,14 @@ impl dyn Cascade {
         let latest = before.get::<Keys>(&key)?;
         let existing = latest.as_ref().filter(|latest| !latest.is_tombstone());
         let put = if kind == EventKind::Put {
-            let old = existing.map(|row| {
-                before
-                    .put(&row.at)?
-                    .ok_or_else(|| before.view.lacks_change(row.at))
-            });
+            let old = match existing {
+                // A read by place would resolve this key's change in each earlier cascade.
+                Some(_) if before.after_bulk_delete().is_some() => before.current(&key)?,
+                Some(row) => Some(before.version(row.at)?),
+                None => None,
+            };
             Some(Version {
-                value: self.value(before, &key, old.transpose()?)?,
+                value: self.value(before, &key, old)?,
                 ..self.version(existing, revision)
             })
         } else if existing.is_none() {

@@ -101,17 +101,19 @@ impl Cascade for SessionEnd {
         Ok(Box::new(std::iter::from_fn(move || walk.step().transpose())))
     }
 
-    fn step_of(&self, before: Layers<'_>, key: &Bytes, lease: i64) -> Result<Option<Bytes>, ReadError> {
+    fn step_of(&self, before: Layers<'_>, key: &Bytes, lease: i64) -> Result<Option<Step>, ReadError> {
         if let Some(path) = key.strip_prefix(DATA_PREFIX) {
             let attached = before.get::<Attached>(&(self.lease, rows::stat_key(path)))?;
-            return Ok(attached.map(|()| key.slice_ref(path)));
+            return Ok(attached.map(|()| deletion(key.slice_ref(path))));
         }
         let Some(path) = rows::path_of(key).or_else(|| (key == STAT_PREFIX).then(Bytes::new)) else {
             return Ok(None);
         };
-        let is_changed =
-            lease == self.lease || self.children(before, &path, &[])?.next().transpose()?.is_some();
-        Ok(is_changed.then_some(path))
+        if lease == self.lease {
+            return Ok(Some(deletion(path)));
+        }
+        let child = self.children(before, &path, &[])?.next().transpose()?;
+        Ok(child.map(|_| update(path)))
     }
 
     fn value(&self, before: Layers<'_>, key: &Bytes, old: Option<Version>) -> Result<Bytes, ReadError> {
@@ -181,15 +183,25 @@ impl<'a> Walk<'a> {
         {
             self.queue(self.end.children(self.before, &name, &[])?)?;
             self.parent = self.end.next_parent(self.before, &name)?;
-            let writes = vec![(rows::stat_key(&name), EventKind::Put)];
-            return Ok(Some(Step { name, writes }));
+            return Ok(Some(update(name)));
         }
         let Some((name, siblings)) = self.children.pop_first() else {
             return Ok(None);
         };
         self.queue(siblings)?;
-        let keys = [rows::stat_key(&name), rows::data_key(&name)];
-        let writes = keys.map(|key| (key, EventKind::Delete)).into();
-        Ok(Some(Step { name, writes }))
+        Ok(Some(deletion(name)))
     }
+}
+
+/// The step for a parent.
+fn update(name: Bytes) -> Step {
+    let writes = vec![(rows::stat_key(&name), EventKind::Put)];
+    Step { name, writes }
+}
+
+/// The step for one of the session's nodes.
+fn deletion(name: Bytes) -> Step {
+    let keys = [rows::stat_key(&name), rows::data_key(&name)];
+    let writes = keys.map(|key| (key, EventKind::Delete)).into();
+    Step { name, writes }
 }

@@ -84,15 +84,17 @@ impl Tree<'_> {
     }
 
     fn row(&self, key: &Bytes) -> Result<Option<Bytes>, ReadError> {
-        let latest = self.reader.latest(key)?.filter(|_| self.exists);
-        latest
-            .map(|latest| Ok(self.reader.version(latest.at)?.value))
-            .transpose()
+        let version = self.reader.layers.current(key)?.filter(|_| self.exists);
+        Ok(version.map(|version| version.value))
     }
 
     /// The node at a path, which need not be valid.
     pub fn node(&self, path: &[u8]) -> Result<Option<Node>, Error> {
-        Ok(self.stat_row(path)?.and_then(|row| row.node))
+        if !path::is_valid(path) {
+            return Ok(None);
+        }
+        let row = self.row(&rows::stat_key(path))?;
+        row.map(Node::decode).transpose().map_err(undecodable)
     }
 
     /// `None` if the path is not valid.

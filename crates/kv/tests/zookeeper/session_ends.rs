@@ -136,6 +136,49 @@ fn the_end_of_a_large_session_takes_little_memory() {
 }
 
 #[test]
+fn the_reads_for_sessions_with_the_same_parents_grow_linearly_with_the_records() {
+    const PARENTS: usize = 100;
+    let [(records, hash), (rows, expected)] = [200 << 10, 1 << 30].map(|flush_bytes| {
+        // Without a cache, each look-up reads the disk.
+        let options = Options {
+            flush_bytes,
+            cache_bytes: 0,
+            ..Options::default()
+        };
+        let (disk, sessions) = (MemDisk::default(), SESSION..SESSION + 6);
+        let mut kv = Kv::open(disk.shared(), options).unwrap();
+        for session in sessions.clone() {
+            run(
+                &mut kv,
+                &Command::Attach(Attach {
+                    session,
+                    ..NEW_SESSION
+                }),
+            );
+            let nodes = (0..PARENTS).flat_map(|n| {
+                [
+                    (format!("/{n}"), Mode::Persistent),
+                    (format!("/{n}/{session}"), Mode::Ephemeral(0)),
+                ]
+            });
+            let requests = nodes.map(|(path, mode)| vec![create(&path, mode)]);
+            run(&mut kv, &batch(writer(session), requests.collect()));
+        }
+        jobs(&mut kv, true);
+        let before = disk.looks();
+        sessions.for_each(|session| drop(run(&mut kv, &Command::Close(writer(session)))));
+        jobs(&mut kv, true);
+        (disk.looks() - before, kv.hash().unwrap())
+    });
+    assert_eq!(hash, expected);
+    // Six records may take up to six times the reads, but not the square or the cube of that.
+    assert!(
+        records != rows && records < 6 * rows,
+        "{records:?} reads, and {rows:?} as rows"
+    );
+}
+
+#[test]
 fn a_large_session_reads_only_the_acls_of_watched_nodes() {
     let mut kv = with_nodes(
         16 << 10,

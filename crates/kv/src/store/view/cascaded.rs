@@ -8,8 +8,51 @@ use super::deleted::derived;
 use super::{Bounds, Boxed, DerivedRows, Found, Layers, ReadError, Rows};
 use crate::store::bulk_delete::{Run, RunKind};
 use crate::store::cascade::{Cascade, Step, Write};
-use crate::store::row::{Keys, Latest};
+use crate::store::chain::Place;
+use crate::store::row::{Keys, Latest, Version};
 use crate::types::EventKind;
+
+/// Advancing a cursor by this many changes costs less than a new one.
+const NEAR_CHANGES: u32 = 8;
+
+impl Layers<'_> {
+    /// The current version of a key. Unlike a read of its row, this does not look for the place of its change in each
+    /// cascade.
+    pub(crate) fn current(self, key: &Bytes) -> Result<Option<Version>, ReadError> {
+        if let Some((deleted, frozen)) = self.after_bulk_delete()
+            && let Some(Cascaded {
+                run, cascade, below, ..
+            }) = Cascaded::of(deleted.bulk.first_run(), deleted.below)
+            && cascade
+                .created_prefix()
+                .is_none_or(|prefix| !key.starts_with(prefix))
+            && frozen
+                .into_iter()
+                .chain([self.active])
+                .all(|table| !table.keys.contains_key(key))
+        {
+            let Some(old) = below.current(key)? else {
+                return Ok(None);
+            };
+            return Ok(match cascade.step_of(below, key, old.lease)? {
+                None => Some(old),
+                Some(step) if step.writes.contains(&(key.clone(), EventKind::Delete)) => None,
+                Some(_) => {
+                    let new = cascade.next_version(Some((old.create, old.version, old.lease)), run.first.0);
+                    let value = cascade.value(below, key, Some(old))?;
+                    Some(Version { value, ..new })
+                }
+            });
+        }
+        let latest = self.get::<Keys>(key)?.filter(|latest| !latest.is_tombstone());
+        latest.map(|latest| self.version(latest.at)).transpose()
+    }
+
+    /// The version that was put at `at`, which an existing key names.
+    pub(crate) fn version(self, at: Place) -> Result<Version, ReadError> {
+        self.put(&at)?.ok_or_else(|| self.view.lacks_change(at))
+    }
+}
 
 /// One read of a cascade's rows.
 pub(super) struct Cascaded<'a> {
@@ -67,28 +110,28 @@ impl<'a> Cascaded<'a> {
                 (_, Some(Err(_))) => false,
                 _ => true,
             });
-            if let Some((key, name)) = new.transpose()? {
+            if let Some((key, step)) = new.transpose()? {
                 let old = rows.next_if(|row| row.as_ref().is_ok_and(|row| row.key == key));
                 let latest = old.map(|row| row?.value()).transpose()?;
-                return self.changed(key, &name, latest).map(Some);
+                return self.changed(key, &step, latest).map(Some);
             }
             let Some(row) = rows.next().transpose()? else {
                 return Ok(None);
             };
             let summary = row.summary()?;
             if summary.version != 0
-                && let Some(name) = self.cascade.step_of(self.below, &row.key, summary.lease)?
+                && let Some(step) = self.cascade.step_of(self.below, &row.key, summary.lease)?
             {
                 let latest = row.value()?;
-                return self.changed(row.key, &name, Some(latest)).map(Some);
+                return self.changed(row.key, &step, Some(latest)).map(Some);
             }
             Ok(Some(row))
         };
         Ok(Box::new(std::iter::from_fn(move || next().transpose())))
     }
 
-    /// The keys within the bounds that have the created prefix, with the names of their steps.
-    fn created(&self, (start, end): &Bounds<Bytes>) -> Result<Boxed<'a, (Bytes, Bytes)>, ReadError> {
+    /// The keys within the bounds that have the created prefix, with their steps.
+    fn created(&self, (start, end): &Bounds<Bytes>) -> Result<Boxed<'a, (Bytes, Step)>, ReadError> {
         let first = match start {
             Bound::Included(key) | Bound::Excluded(key) => &key[..],
             Bound::Unbounded => &[],
@@ -104,34 +147,46 @@ impl<'a> Cascaded<'a> {
             .cascade
             .steps(self.below, first.strip_prefix(prefix).unwrap_or_default())?;
         let keys = steps
-            .map(move |step| step.map(|step| (Bytes::from([prefix, &step.name].concat()), step.name)))
+            .map(move |step| step.map(|step| (Bytes::from([prefix, &step.name].concat()), step)))
             .filter(move |new| new.as_ref().map_or(true, |(key, _)| since.contains(key)))
             .take_while(move |new| new.as_ref().map_or(true, |(key, _)| until.contains(key)));
         Ok(Box::new(keys))
     }
 
-    /// The row of a key that the step `name` changes.
-    fn changed(
-        &mut self,
-        key: Bytes,
-        name: &Bytes,
-        latest: Option<Latest>,
-    ) -> Result<Found<'a, Keys>, ReadError> {
+    /// The number of changes before a step.
+    fn number_of(&mut self, name: &Bytes) -> Result<u32, ReadError> {
         let indexed = self.run.keys.before_key(name.max(self.run.keys.start()));
-        let is_near = |cursor: &Cursor<'_>| cursor.number >= indexed.1 && cursor.step.name <= *name;
+        if indexed.0 == *name {
+            return Ok(indexed.1);
+        }
+        let is_near = |cursor: &Cursor<'_>| {
+            indexed.1.saturating_sub(cursor.number) <= NEAR_CHANGES && cursor.step.name <= *name
+        };
         let near = self.cursor.take().filter(is_near);
         let mut cursor = near.map_or_else(|| self.seek(indexed), Ok)?;
         while cursor.step.name < *name {
             self.advance(&mut cursor)?;
         }
-        let mut writes = (cursor.number..).zip(&cursor.step.writes);
+        if cursor.step.name != *name {
+            return Err(self.lacks_step());
+        }
+        Ok(self.cursor.insert(cursor).number)
+    }
+
+    /// The row of a key that this step changes.
+    fn changed(
+        &mut self,
+        key: Bytes,
+        step: &Step,
+        latest: Option<Latest>,
+    ) -> Result<Found<'a, Keys>, ReadError> {
+        let mut writes = (self.number_of(&step.name)?..).zip(&step.writes);
         let (number, (_, kind)) = writes
             .find(|(_, write)| write.0 == key)
             .ok_or_else(|| self.lacks_step())?;
         let place = self.run.place(number);
         let put = (*kind == EventKind::Put).then(|| self.cascade.version(latest.as_ref(), place.0));
         let (chain, _) = Latest::follow(latest, place);
-        self.cursor = Some(cursor);
         Ok(derived(key, Latest::of(place, put.as_ref(), chain)))
     }
 
