@@ -11,6 +11,9 @@ use quorate_raft::{Body, Message, Raft};
 use super::log::chain;
 use super::{Checker, Violation};
 
+/// In an acknowledgement, this stream says that a follower has disk space again.
+pub(super) const ROOM_AGAIN: StreamId = 0;
+
 impl Checker {
     /// Checks a message when the node sends it.
     pub fn sent(
@@ -78,6 +81,10 @@ impl Checker {
         // A refused snapshot is not wanted, and one that is being checked is only read. Neither answer
         // promises anything.
         if matches!(outcome, SnapshotOutcome::Refused | SnapshotOutcome::Checking) {
+            return Ok(());
+        }
+        // This asks for a new transfer, and claims no bytes.
+        if (stream, len, outcome) == (ROOM_AGAIN, 0, SnapshotOutcome::More) {
             return Ok(());
         }
         let Some(index) = self.transfers.get(&(to, stream)).copied() else {

@@ -279,6 +279,11 @@ fn acknowledging_more_of_a_snapshot_than_is_durable_is_rejected() {
     assert_eq!(says(&checker, &installing, done, 100), Ok(()));
     let unknown = checker.acknowledged(NodeId(2), &installing, (NodeId(1), 8), done, 100);
     assert_eq!(rule(unknown), "S6", "nobody has sent that");
+    let request = (NodeId(1), crate::checker::sending::ROOM_AGAIN);
+    let asks = |what| checker.acknowledged(NodeId(2), &behind, request, what, 0);
+    assert_eq!(asks((0, SnapshotOutcome::More)), Ok(()));
+    assert_eq!(rule(asks((1, SnapshotOutcome::More))), "S6");
+    assert_eq!(rule(asks((0, SnapshotOutcome::Done))), "S6");
 }
 
 #[test]
