@@ -7,6 +7,7 @@ import secrets
 import ssl
 import subprocess
 import threading
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -21,14 +22,14 @@ CONTROLLERS = "statefulset,job,ttl-after-finished,garbagecollector,endpointslice
 class Api:
     """Requests to the API server."""
 
-    def __init__(self, token: str, ca: Path) -> None:
-        self.token, self.ca = token, ca
+    def __init__(self, token: str, ca: Path, host: str, port: int) -> None:
+        self.token, self.ca, self.host, self.port = token, ca, host, port
         self.tls = ssl.create_default_context(cafile=ca)
 
     def open(self, method: str, path: str, body: Json | None = None) -> http.client.HTTPResponse:
         content = "application/merge-patch+json" if method == "PATCH" else "application/json"
         headers = {"Authorization": f"Bearer {self.token}", "Content-Type": content, "Connection": "close"}
-        connection = http.client.HTTPSConnection(GATEWAY, PORT, context=self.tls)
+        connection = http.client.HTTPSConnection(self.host, self.port, context=self.tls)
         try:
             connection.request(method, path, json.dumps(body) if body else None, headers)
             return connection.getresponse()
@@ -79,16 +80,25 @@ def start(quorate: Path, directory: Path) -> Api:
         with open(directory / f"{Path(program).name}.log", "w") as log:
             subprocess.Popen([program, *args], cwd=directory, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
 
+    Member.alone([str(quorate), "serve"], Place("http://127.0.0.1:2379", "http://127.0.0.1:2380", f"{directory}/store")).start()
+    api = start_api_server(spawn, directory, "http://127.0.0.1:2379", GATEWAY, PORT)
+    common = (f"--kubeconfig={directory}/kubeconfig", "--leader-elect=false", "--secure-port=0")
+    spawn("kube-controller-manager", *common, f"--controllers={CONTROLLERS}")
+    spawn("kube-scheduler", *common)
+    return api
+
+
+def start_api_server(spawn: Callable[..., None], directory: Path, store: str, host: str, port: int) -> Api:
+    """Also points kubectl and Helm at it. `spawn` starts a command in `directory`."""
     token, ca, config = secrets.token_hex(16), directory / "apiserver.crt", directory / "kubeconfig"
     (directory / "tokens.csv").write_text(f"{token},admin,admin,system:masters\n")
     run("openssl", "ecparam", "-name", "prime256v1", "-genkey", "-noout", "-out", directory / "accounts.key")
-    Member.alone([str(quorate), "serve"], Place("http://127.0.0.1:2379", "http://127.0.0.1:2380", f"{directory}/store")).start()
     spawn(
         "kube-apiserver",
-        "--etcd-servers=http://127.0.0.1:2379",
-        f"--bind-address={GATEWAY}",
-        f"--advertise-address={GATEWAY}",
-        f"--secure-port={PORT}",
+        f"--etcd-servers={store}",
+        f"--bind-address={host}",
+        f"--advertise-address={host}",
+        f"--secure-port={port}",
         "--cert-dir=.",
         "--token-auth-file=tokens.csv",
         "--service-account-key-file=accounts.key",
@@ -101,13 +111,13 @@ def start(quorate: Path, directory: Path) -> Api:
         "--disable-admission-plugins=TaintNodesByCondition",
     )
     wait_for("the API server's certificate", (directory / "apiserver.key").exists)
-    api = Api(token, ca)
+    api = Api(token, ca, host, port)
     wait_for("the API server", lambda: api.open("GET", "/readyz").status == 200)
 
     kubeconfig: dict[str, Any] = {
         "apiVersion": "v1",
         "kind": "Config",
-        "clusters": [{"name": "test", "cluster": {"server": f"https://{in_url(GATEWAY)}:{PORT}", "certificate-authority": str(ca)}}],
+        "clusters": [{"name": "test", "cluster": {"server": f"https://{in_url(host)}:{port}", "certificate-authority": str(ca)}}],
         "users": [{"name": "test", "user": {"token": token}}],
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
         "current-context": "test",
@@ -115,7 +125,4 @@ def start(quorate: Path, directory: Path) -> Api:
     config.write_text(json.dumps(kubeconfig))
     config.chmod(0o600)
     os.environ["KUBECONFIG"] = str(config)
-    common = (f"--kubeconfig={config}", "--leader-elect=false", "--secure-port=0")
-    spawn("kube-controller-manager", *common, f"--controllers={CONTROLLERS}")
-    spawn("kube-scheduler", *common)
     return api

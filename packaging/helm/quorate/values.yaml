@@ -43,6 +43,8 @@ podSecurityContext: {}
 service:
   type: ClusterIP
   annotations: {}
+  # Names of more ClusterIP Services for port 2379, such as that of a replaced etcd.
+  aliases: []
 
 # Lets only the members connect to the peer port. It leaves the other ports open, whatever other policies say.
 networkPolicy:
@@ -152,6 +154,10 @@ jobs:
 
 # More server settings, for example [{name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}].
 extraEnv: []
+
+# More volumes and their mounts, for files that the members and a restore read: a CA bundle, JWT keys or a revocation list.
+extraVolumes: []
+extraVolumeMounts: []
 
 # As in a pod specification.
 serviceAccountName: ""

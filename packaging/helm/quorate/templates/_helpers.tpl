@@ -41,14 +41,15 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}true{{ end -}}
 {{- end -}}
 
-{{/* An installed release keeps its class, which cannot change. */}}
+{{/* An installed release keeps its class, which cannot change. For the same reason, "-" renders no class rather than an empty one. */}}
 {{- define "quorate.storageClass" -}}
 {{- $global := .Values.global | default dict -}}
 {{- $class := $global.defaultStorageClass | default $global.storageClass | default "" -}}
 {{- range lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.name" .) | dig "spec" "volumeClaimTemplates" list -}}
 {{- $class = ternary $class "" (hasKey .spec "storageClassName") -}}
 {{- end -}}
-{{- if ne .Values.storage.className "-" }}{{ .Values.storage.className | default $class }}{{ end -}}
+{{- $class = .Values.storage.className | default $class -}}
+{{- if ne $class "-" }}{{ $class }}{{ end -}}
 {{- end -}}
 
 {{/* The storage settings as the key of a ConfigMap. */}}
@@ -191,5 +192,8 @@ volumeMounts:
   {{- end }}
   {{- if .Values.backup.keySecret }}
   - {name: backup-key, mountPath: /backup-key, readOnly: true}
+  {{- end }}
+  {{- with .Values.extraVolumeMounts }}
+  {{- toYaml . | nindent 2 }}
   {{- end }}
 {{- end -}}

@@ -18,10 +18,12 @@ spec:
   dnsNames:
     - "*.{{ $name }}-members"
     - "*.{{ $name }}-members.{{ $namespace }}.svc"
+    {{- range $name := prepend (($.Values.service | default dict).aliases | default list) $name }}
     - {{ $name }}
     - {{ $name }}.{{ $namespace }}
     - {{ $name }}.{{ $namespace }}.svc
     - {{ $name }}.{{ $namespace }}.svc.cluster.local
+    {{- end }}
     # For `kubectl port-forward`.
     - localhost
     {{- range $.Values.tls.certManager.dnsNames }}

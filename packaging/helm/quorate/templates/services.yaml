@@ -41,3 +41,16 @@ spec:
   ports:
     - {name: peer, port: 2380}
     - {name: client, port: 2379}
+{{- range (.Values.service | default dict).aliases }}
+---
+apiVersion: v1
+kind: Service
+metadata:
+  name: {{ quote . }}
+  labels:
+    {{- include "quorate.labels" $ | nindent 4 }}
+spec:
+  selector: {app: {{ $name }}}
+  ports:
+    - {name: client, port: 2379}
+{{- end }}

@@ -302,6 +302,9 @@ spec:
         - name: etcd-tls
           secret: {secretName: {{ . }}, defaultMode: 288}
         {{- end }}
+        {{- with .Values.extraVolumes }}
+        {{- toYaml . | nindent 8 }}
+        {{- end }}
   volumeClaimTemplates:
     - metadata:
         name: data
