@@ -65,6 +65,7 @@ PREPARATION = [
     conda("weed", "object-store", "seaweedfs"),
     conda("mdbook", "mdbook", "mdbook=0.5"),
     conda("actionlint", "actionlint", "actionlint"),
+    conda("helm", "kubernetes", "kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34"),
     Step("build/server", f"cargo build --locked --features as-tested\ncp -f target/debug/quorate {QUORATE}", Lane.CARGO),
     Step("build/client", "cargo build --locked --manifest-path checks/protocols/etcd/Cargo.toml --target-dir target/interop", programs=PROTOC),
     Step("build/compare", "cargo build --locked --workspace --features as-tested --bin quorate-compare", Lane.CARGO),
@@ -154,6 +155,13 @@ PROCESSES = [
         programs="ip nft",
         lane=Lane.EXCLUSIVE,
     ),
+    check(
+        "packaging/chart",
+        f"checks.processes.kubernetes.loopback {QUORATE} {ETCD} --tools target/kubernetes/bin",
+        "install/helm install/etcd",
+        "etcdctl openssl",
+    ),
+    Step("packaging/scripts", "python3 -B -m checks.processes.packaging"),
     check("compat/data", f"checks.processes.compat --only data --current {QUORATE}"),
 ]
 
