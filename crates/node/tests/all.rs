@@ -15,6 +15,7 @@ mod requests;
 mod rollbacks;
 mod snapshots;
 mod staging;
+mod staging_sink;
 mod steering;
 mod transfers;
 mod unlikely;
