@@ -17,7 +17,7 @@ from checks.processes.kubernetes.pod import expand
 from checks.processes.kubernetes.release import Done
 from checks.processes.kubernetes.support import CHART, DEADLINE, Json, attempt, output_of, refused, require, run, wait_for
 
-# The selector of a release `etcd` of Bitnami's chart. Kubernetes copies it to the labels of the claims.
+# The selector of a release `etcd` of Bitnami's chart.
 BITNAMI = {"app.kubernetes.io/name": "etcd", "app.kubernetes.io/instance": "etcd"}
 PASSWORD = "s3cret"
 
@@ -50,10 +50,6 @@ class Namespace:
 
     def uninstall(self, name: str = "quorate") -> None:
         run("helm", "uninstall", "--namespace", self.name, "--no-hooks", name)
-
-    def create_claim(self, name: str, labels: dict[str, str]) -> None:
-        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "8Gi"}}}
-        self.api.call("POST", self.path("persistentvolumeclaims"), {"metadata": {"name": name, "labels": labels}, "spec": spec})
 
 
 def render(*values: str) -> Done:
@@ -104,22 +100,6 @@ def compaction(namespace: Namespace) -> None:
         require(("Automatic compaction is off" in notes) == warns, f"{env}: {notes}")
 
 
-def volumes_of_etcd(namespace: Namespace) -> None:
-    name = "--set=fullnameOverride=etcd"
-    namespace.create_claim("data-etcd-0", {})
-    namespace.deploy(name)
-    # As if an earlier chart had been installed on this claim.
-    namespace.create_claim("data-etcd-2", BITNAMI)
-    namespace.deploy("--reuse-values")
-    namespace.uninstall()
-    refused(namespace.try_deploy(name), "data-etcd-2 belongs to etcd")
-    namespace.kubectl("label", "pvc", "data-etcd-2", "app.kubernetes.io/name=quorate", "--overwrite")
-    namespace.deploy(name)
-    # A parent chart replaces its dependency, which had a nameOverride.
-    namespace.create_claim("data-store-0", {"app.kubernetes.io/name": "store", "app.kubernetes.io/component": "etcd"})
-    refused(namespace.try_deploy("--set=fullnameOverride=store"), "data-store-0 belongs to etcd")
-
-
 def aliases(_: Namespace) -> None:
     rendered = output_of(render("service.aliases={etcd},tls.certManager.issuerRef.name=ca"))
     require("- etcd.default.svc.cluster.local\n" in rendered, "the certificate lacks the alias")
@@ -137,7 +117,6 @@ class Move:
         for command in (["endpoint", "health"], ["user", "add", f"root:{PASSWORD}"], ["auth", "enable"]):
             self.etcdctl(self.etcd, *command, login=False)
         output_of(namespace.try_deploy(name="etcd", chart=namespace.args.bitnami or self.write_chart()))
-        namespace.create_claim("data-etcd-0", BITNAMI)
         self.selector = namespace.get("services", "etcd")["spec"]["selector"]
 
     def write_chart(self) -> Path:
@@ -266,7 +245,7 @@ def bitnami(namespace: Namespace) -> None:
         move.expect("before", "forwarded", "back", "switched", "after")
 
 
-CHECKS = {check.__name__: check for check in (files, storage_class, own_files, compaction, volumes_of_etcd, aliases, bitnami)}
+CHECKS = {check.__name__: check for check in (files, storage_class, own_files, compaction, aliases, bitnami)}
 
 
 def main() -> int:

@@ -27,7 +27,7 @@ use crate::output::shell_word;
 use crate::settings::Settings;
 
 pub use default::{Elsewhere, find_elsewhere};
-pub use foreign::has_remains;
+pub use foreign::{check_volume, has_remains};
 pub use layout::Layout;
 pub use owner::reconcile;
 pub use permissions::restrict_permissions;
@@ -83,6 +83,13 @@ pub enum DataDirError {
     Convert(SnapshotError),
     #[error("the data directory {} contains etcd data. {how}", dir.display())]
     Etcd { dir: PathBuf, how: String },
+    #[error(
+        "this member would start empty beside etcd's data in {}. To keep that data, migrate it to other volumes \
+         (see \"Replace Bitnami's etcd\" in the manual) or use `quorate import`. To start without it, rename \
+         that directory or choose another --data-dir",
+        .0.display()
+    )]
+    BesideEtcd(PathBuf),
     #[error("the data directory {} contains the data of several etcd members; specify one of {names}", dir.display())]
     SeveralEtcds { dir: PathBuf, names: String },
     #[error(

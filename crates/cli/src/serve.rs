@@ -252,6 +252,9 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     } else {
         data_dir::prepare(layout, values, &settings)?
     };
+    if layout == Layout::Empty && !joins && !data_dir::has_remains(&node_dir) {
+        data_dir::check_volume(&settings.data_dir)?;
+    }
     let owner = match quorate::owner(&node_dir) {
         Err(error) if is_loss(&error) => None,
         owner => owner.map_err(DataDirError::Node)?,

@@ -86,6 +86,29 @@ async fn a_server_does_not_start_among_somebody_elses_files() {
 }
 
 #[tokio::test]
+async fn no_cluster_is_bootstrapped_on_a_volume_of_bitnamis_etcd() {
+    let dir = fresh_dir("bitnami");
+    let volume = dir.path().join("volume");
+    let mut server = Server::single(dir.path(), &[]);
+    fs::create_dir_all(volume.join("data/member/snap")).expect("directories");
+    fs::write(volume.join("data/member/snap/db"), "theirs").expect("a file");
+    let (before, flag) = (everything_in(&volume), |name| {
+        format!("--data-dir={}/{name}", volume.display())
+    });
+    server.add_flag(&flag("quorate"));
+    refuses(server.flags(), 1, &["beside etcd's data"]).await;
+    assert_eq!(everything_in(&volume), before, "nothing was touched");
+
+    // Another name is accepted, and so is a member that has its own data.
+    server.add_flag(&flag("other"));
+    server.start_and_serve().await;
+    server.kill();
+    fs::rename(volume.join("other"), volume.join("quorate")).expect("renamed");
+    server.add_flag(&flag("quorate"));
+    server.start_and_serve().await;
+}
+
+#[tokio::test]
 async fn the_command_that_a_server_prints_takes_over_the_data_of_etcd() {
     let dir = fresh_dir("etcd");
     let mut old = Server::single(dir.path(), &[]);

@@ -88,6 +88,15 @@ pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<
     })
 }
 
+/// Refuses an empty cluster on a volume of Bitnami's etcd chart, whose claims have the same names as our chart's.
+/// That chart uses the directory `data` of a volume, and ours uses `quorate`.
+pub fn check_volume(dir: &Path) -> Result<(), DataDirError> {
+    match etcd_dir::at(&dir.with_file_name("data")) {
+        Ok(Some(found)) if dir.ends_with("quorate") => Err(DataDirError::BesideEtcd(found)),
+        _ => Ok(()),
+    }
+}
+
 /// Whether `dir` has no `identity`, but a file which shows that a member has run there.
 pub fn has_remains(dir: &Path) -> bool {
     !dir.join(IDENTITY).exists()

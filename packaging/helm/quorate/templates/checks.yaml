@@ -95,20 +95,6 @@
 
 {{- /* The rest inspects the cluster, so `helm template` skips it. */}}
 {{- $deployed := dig "data" dict (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-deployed" $name)) }}
-{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
-
-{{- /* Bitnami's chart names its claims as this one does. Members that already run on such claims have their own data there. */}}
-{{- if not (or $deployed (eq (dig "spec" "serviceName" "" $set) (printf "%s-members" $name))) }}
-{{- range $i := until $replicas }}
-{{- $claim := printf "data-%s-%d" $name $i }}
-{{- $labels := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim | dig "metadata" "labels" dict }}
-{{- $app := get $labels "app.kubernetes.io/name" }}
-{{- if and (ne $app "quorate") (has "etcd" (list $app (get $labels "app.kubernetes.io/component"))) }}
-{{- fail (printf "the volume %s belongs to etcd, and Quorate would start empty beside its data. Install under another name with migrate.from, and keep the Service name with service.aliases: see the chart's README. If the volume already has Quorate's data, run: kubectl label -n %s pvc %s app.kubernetes.io/name=quorate --overwrite" $claim $.Release.Namespace $claim) }}
-{{- end }}
-{{- end }}
-{{- end }}
-
 {{- if and $restore .Release.IsInstall }}
 {{- range $i := until 5 }}
 {{- $claim := printf "data-%s-%d" $name $i }}
@@ -119,6 +105,7 @@
 {{- end }}
 
 {{- /* The API server would reject this only after the hook has removed members. */}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- range dig "spec" "volumeClaimTemplates" list $set }}
 {{- $units := dict "m" 0.001 "" 1 "k" 1e3 "M" 1e6 "G" 1e9 "T" 1e12 "Ki" 1024 "Mi" 1048576 "Gi" 1073741824 "Ti" 1099511627776 }}
 {{- $bytes := list }}
