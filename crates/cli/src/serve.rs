@@ -1,6 +1,7 @@
 //! `quorate serve`: starts a server from checked settings, and shuts it down on a signal. The server itself
 //! is in `quorate-server`.
 
+mod audit;
 mod empty_start;
 mod network;
 mod rejoin;
@@ -244,6 +245,7 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     // Earlier releases cannot use a directory after its move to `member`, so a start that is bound to fail
     // must fail before that.
     let (peer_tls, client_tls) = certificates(&settings)?;
+    let audit = audit::start(values)?;
     if layout == Layout::Flat && values.program == Program::Etcd && listeners.is_empty() {
         unavailable_addresses(&settings).next().map_or(Ok(()), Err)?;
     }
@@ -293,7 +295,9 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
             settings,
             transport,
         };
-        if let Err(exit) = quorate_server::supervise(config, process.options(), policy, process, stop).await {
+        let mut options = process.options();
+        options.audit_log = audit.as_ref().map(quorate_server::AuditWriter::log);
+        if let Err(exit) = quorate_server::supervise(config, options, policy, process, stop).await {
             notify::tell("STOPPING=1");
             return Err(if exit.is_final {
                 Failure::must_not_restart(exit.to_string())

@@ -8,6 +8,7 @@ mod admin_history;
 mod admin_keys;
 mod architecture;
 mod as_etcd;
+mod audit;
 mod backups;
 mod bad_input;
 mod bench;

@@ -15,8 +15,8 @@ use crate::http::Client;
 use crate::transfer::{Payload, Received};
 use crate::{Console, Context, Error};
 use crate::{
-    activity, backups, cluster, doctor, events, history, keys, keyspaces, leases, repairs, session, upgrade,
-    witness,
+    activity, audit, backups, cluster, doctor, events, history, keys, keyspaces, leases, repairs, session,
+    upgrade, witness,
 };
 
 /// How often a long call reports its progress.
@@ -37,9 +37,12 @@ macro_rules! calls {
         async fn dispatch(ctx: &Context, name: &str, json: &[u8]) -> Result<Vec<u8>, Error> {
             $(if name == <$request>::NAME {
                 let request: $request = serde_json::from_slice(json)?;
+                let audit = audit::begin(ctx, &request);
                 let handled: BoxFuture<'_, Result<<$request as Call>::Response, Error>> =
                     Box::pin($handler(ctx, request));
-                return Ok(serde_json::to_vec(&handled.await?).expect("responses are valid JSON"));
+                let result = handled.await.map(|it| serde_json::to_vec(&it).expect("responses are valid JSON"));
+                audit::end(audit, <$request>::KIND, &result);
+                return result;
             })*
             Err(Error::UnknownCall(name.chars().take(64).collect()))
         }

@@ -4,6 +4,7 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
+mod audit;
 mod clients;
 #[cfg(test)]
 mod conditions;
@@ -131,6 +132,7 @@ const CHECKS: &[(&str, Rule)] = &[
         storage::empty_start(it.vitals.values().find_map(|it| it.abandoned_timeline), check);
         storage::backup(&it.cluster, check);
     }),
+    ("audit", audit::audit),
     ("certificates", |it, check| {
         upkeep::certificates(&it.cluster, check)
     }),

@@ -3,7 +3,7 @@
 //!
 //! | Modules | Job |
 //! | --- | --- |
-//! | `calls`, `error` | Runs a call by its name, with progress reports |
+//! | `calls`, `audit`, `error` | Runs a call by its name, with progress reports and its line in the audit log |
 //! | [`http`], `grpc`, `transfer` | The two transports, and their share of the memory budget |
 //! | [`pages`] | The web console's files, which are in `web/` |
 //! | [`decode`] | Describes Kubernetes objects and compressed values |
@@ -15,6 +15,7 @@
 //! The simulation of members runs `doctor`, so the modules that gather its evidence use `quorate_env`.
 
 mod activity;
+mod audit;
 mod backups;
 mod calls;
 mod cluster;

@@ -15,6 +15,7 @@ use quorate_kv::{Alarm, AlarmKind, Kv, Size};
 use tokio::time::Instant;
 
 use crate::Diagnostics;
+use quorate_member::audit::Protocol;
 use quorate_member::{Caller, Code, Error, Lifecycle, Root, alarm_name};
 
 /// How long a report waits for the store, and then for the count of its keys.
@@ -198,7 +199,8 @@ impl StatusReader {
     /// # Errors
     /// See [`Error`].
     pub async fn status(&self, caller: &Caller) -> Result<MemberStatus, Error> {
-        self.0.status(caller).await
+        let audit = self.0.audit(Protocol::Etcd.read("Status"), caller, |_| ());
+        audit.around(self.0.status(caller)).await
     }
 }
 

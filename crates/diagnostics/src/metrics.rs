@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use crate::Diagnostics;
 use quorate_member::alarm_name;
+use quorate_member::audit::AuditLog;
 use quorate_member::internals::blocking_read;
 
 /// The number of keys. Counting visits all of them, so the pauses between two counts are a hundred times as
@@ -82,6 +83,10 @@ impl Diagnostics {
             u8::from(self.is_disk_full()),
         );
         self.gate.budget.render(page);
+        self.audit_log()
+            .map(AuditLog::status)
+            .unwrap_or_default()
+            .render(page);
         page.gauge(
             "etcd_debugging_mvcc_watch_stream_total",
             "Open watch streams.",

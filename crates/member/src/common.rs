@@ -10,6 +10,7 @@ use quorate_base::{NodeId, Term};
 use quorate_kv::{Alarm, Kv};
 
 use crate::gate::Gate;
+use crate::gate::audit::{AuditLog, Details, Operation, Record};
 use crate::gate::budget::Budget;
 use crate::gate::workers::Work;
 use crate::records::Records;
@@ -93,6 +94,23 @@ impl Common {
     /// The memory budget, from which front ends reserve for requests and responses.
     pub fn budget(&self) -> &Budget {
         &self.gate.budget
+    }
+
+    /// Opens the audit record of a request. The request methods of etcd's and Consul's handles do this themselves.
+    #[doc(hidden)]
+    pub fn audit(
+        &self,
+        operation: Operation,
+        caller: &Caller,
+        describe: impl FnOnce(&mut Details),
+    ) -> Record {
+        self.gate.audit(operation, caller, describe)
+    }
+
+    /// The audit log, if there is one.
+    #[doc(hidden)]
+    pub fn audit_log(&self) -> Option<&AuditLog> {
+        self.options.audit_log.as_deref()
     }
 
     /// This member's ID, as recorded in its data directory.

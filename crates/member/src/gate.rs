@@ -1,7 +1,8 @@
-//! The gate: lifecycle, authentication, admission and memory. It owns the store, and a request gets to that only with
-//! a [`Permit`](permit::Permit).
+//! The gate: lifecycle, authentication, admission, memory and the audit log. It owns the store, and a request gets to
+//! that only with a [`Permit`](permit::Permit).
 
 mod admission;
+pub mod audit;
 pub(crate) mod auth;
 pub mod budget;
 pub(crate) mod caller;
@@ -48,6 +49,7 @@ pub struct Gate {
     pub lifecycle: watch::Receiver<Lifecycle>,
     pub auth: Arc<Authentication>,
     pub budget: Arc<Budget>,
+    auditor: Option<Arc<audit::Auditor>>,
     pub(crate) disks: Arc<Disks>,
     pub(crate) flow_control: Arc<FlowControl>,
     node_turns: Arc<node_turns::NodeTurns>,
@@ -73,8 +75,15 @@ impl Gate {
         budget: Arc<Budget>,
         results: Arc<Results>,
         waiters: Arc<Waiters>,
+        audit_log: Option<Arc<audit::AuditLog>>,
     ) -> Gate {
+        let auditor = |log| audit::Auditor {
+            log,
+            auth: auth.clone(),
+            member: store.member.config.name.clone(),
+        };
         Gate {
+            auditor: audit_log.map(auditor).map(Arc::new),
             member: store.member.clone(),
             flow_control: Arc::new(FlowControl::new(store.member.config.timeout)),
             store,

@@ -10,7 +10,7 @@
 //! | `keyspaces` | [`Etcd`], [`ZooKeeper`], [`Consul`] | The requests of clients |
 //! | `cluster` | [`Cluster`], [`Unchecked`] | Members, users, upgrades, disk space, compaction and repairs |
 //! | `records` | [`Common`] | Activity, [`events`] and the journal of revisions |
-//! | `gate` | [`Common`] | Lifecycle, authentication, admission and the memory [`budget`]; gives a request its permit |
+//! | `gate` | [`Common`] | Lifecycle, authentication, admission, the memory [`budget`] and the [`audit`] log; gives a request its permit |
 //! | `store` | | Proposals, reads, leases and the state [`machine`] |
 //!
 //! Programs use this crate through `quorate-replica`. The store's rules are in `quorate-kv`; Raft's are in
@@ -57,6 +57,7 @@ pub use cluster::unchecked::Unchecked;
 pub use cluster::users::AuthStatus;
 pub use common::{Common, Reply};
 pub use error::{Code, Error, LoginError, MembershipError, UnpageableRange};
+pub use gate::audit;
 pub use gate::auth::jwt::{Jwt, JwtError, JwtOptions};
 pub use gate::auth::{AuthOptions, stored_hash};
 pub use gate::budget;

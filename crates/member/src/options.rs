@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle as Runtime;
 
+use crate::audit::AuditLog;
 use crate::{Archiver, AuthOptions, ConsistencyChecks, MemoryLimit, Prober, RepairOptions, Retention};
 
 /// How to run a member. Start from the default, which follows etcd, and set fields.
@@ -41,6 +42,8 @@ pub struct Options {
     pub archiver: Option<Arc<dyn Archiver>>,
     /// Makes the connections of Consul's HTTP and TCP checks. `None`: this member makes none.
     pub prober: Option<Arc<dyn Prober>>,
+    /// Takes a line for each request. `None`: there is no audit log.
+    pub audit_log: Option<Arc<AuditLog>>,
     /// The runtime that delivers watch events. `None`: the current one.
     pub watch_runtime: Option<Runtime>,
     /// How much memory the member may use. `None`: derived from the control group's limit or the machine.
@@ -82,6 +85,7 @@ impl Default for Options {
             progress_interval: Duration::from_secs(600),
             archiver: None,
             prober: None,
+            audit_log: None,
             watch_runtime: None,
             memory_limit: None,
             stall_timeout: Duration::from_secs(30),

@@ -160,10 +160,19 @@ impl Handles {
             off_thread: false,
             leases,
         };
+        let audit_log = options.audit_log.clone();
         let common = Common {
             options: Arc::new(options),
             member,
-            gate: Gate::new(store.clone(), lifecycle, auth, budget, results, waiters),
+            gate: Gate::new(
+                store.clone(),
+                lifecycle,
+                auth,
+                budget,
+                results,
+                waiters,
+                audit_log,
+            ),
             records,
         };
         let etcd = etcd::Shared {

@@ -38,7 +38,7 @@ pub use quorate_member::{
     MemoryLimit, Options, Page, PeerEntry, PeerLog, PinnedView, Prober, QueryOptions, Question, Remaining,
     Renewed, RepairOptions, Reply, Retention, Root, Running, ScrubError, SnapshotView, TreeObserver,
     Unanswered, Unchecked, Unencoded, UnpageableRange, Verdict, WatchControl, WatchSink, WatchStream,
-    ZooKeeper, alarm_name, budget, events, ids, machine, now_millis, peer_address, peer_url, recover,
+    ZooKeeper, alarm_name, audit, budget, events, ids, machine, now_millis, peer_address, peer_url, recover,
     stored_hash, supervise,
 };
 pub use replica::Replica;

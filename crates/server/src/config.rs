@@ -193,6 +193,8 @@ pub struct ServerOptions {
     pub initial_witness: Option<String>,
     /// How this member authenticates to the witness.
     pub witness_credentials: quorate_backup::witness::Credentials,
+    /// The queue of an [`AuditWriter`](crate::AuditWriter). `None`: there is no audit log.
+    pub audit_log: Option<Arc<quorate_replica::audit::AuditLog>>,
     /// Lowers the sizes of all caches, buffers and thresholds, for tests.
     #[doc(hidden)]
     pub shrink: quorate_base::Shrink,
@@ -217,6 +219,7 @@ impl Default for ServerOptions {
             lease_checkpoints: replica.lease_checkpoints,
             repair: replica.repair,
             initial_witness: None,
+            audit_log: None,
             witness_credentials: Default::default(),
             shrink: replica.shrink,
             disk: None,

@@ -13,6 +13,7 @@
 //!
 //! [`backup`], [`ids`], [`machine`] and [`recover`] are re-exports from the other crates.
 
+mod audit;
 mod client_threads;
 pub mod config;
 mod dns;
@@ -28,6 +29,7 @@ mod waiting;
 mod witness;
 mod zookeeper;
 
+pub use audit::AuditWriter;
 pub use config::{
     API_VERSION, Address, CLUSTER_VERSION, Member, Port, ServerConfig, ServerOptions, Serves, peer_address,
     peer_url,

@@ -193,6 +193,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     options.consul_retention = extra.consul_retention;
     options.lease_checkpoints = extra.lease_checkpoints;
     options.repair = extra.repair;
+    options.audit_log = extra.audit_log.clone();
     (options.shrink, options.disk) = (extra.shrink, extra.disk.clone());
     options.initial_witness = extra.initial_witness.clone();
     let (stores, started) = crate::witness::stores(extra.witness_credentials.clone());

@@ -1,6 +1,8 @@
 //! The state of one connection: its session, its queue of requests, and its output.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use bytes::Bytes;
 use quorate_kv::zookeeper::{Attach, Id, Writer};
@@ -132,6 +134,10 @@ pub(crate) struct Connection {
     pub sent: u64,
     /// See [`ConnectionInfo::is_imported`](crate::ConnectionInfo::is_imported).
     pub is_imported: bool,
+    /// While a long read runs: whether an ACL has refused a part of it.
+    pub long_read_denied: Option<Arc<AtomicBool>>,
+    /// For the audit log.
+    pub summaries: Vec<crate::Summary>,
 }
 
 impl Connection {
@@ -160,6 +166,8 @@ impl Connection {
             received: 0,
             sent: 0,
             is_imported: false,
+            long_read_denied: None,
+            summaries: Vec::new(),
         }
     }
 

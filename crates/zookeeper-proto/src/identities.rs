@@ -54,8 +54,7 @@ impl Identities {
     pub fn authenticate(&mut self, scheme: &[u8], secret: &[u8], credentials: &Credentials) -> bool {
         match scheme {
             b"digest" => {
-                let hash = BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, secret));
-                let id = [user_of(secret), b":", hash.as_bytes()].concat();
+                let id = [user_of(secret), b":", hash_of(secret).as_bytes()].concat();
                 let is_super = credentials
                     .super_digest
                     .as_ref()
@@ -88,6 +87,23 @@ impl Identities {
         fits
     }
 
+    /// The identities other than the address, as `scheme:name` with commas between them. They have no hash of a password.
+    pub fn user(&self) -> Option<String> {
+        let name = |id: &Id| {
+            let mut name = &id.id[..];
+            if id.scheme == "digest" {
+                name = user_of(&id.id);
+                // A secret without a colon is its own user, and may be a password.
+                if id.id.ends_with(hash_of(name).as_bytes()) {
+                    name = b"";
+                }
+            }
+            String::from_utf8_lossy(&[&id.scheme[..], b":", name].concat()).into_owned()
+        };
+        let names = Vec::from_iter(self.0.iter().filter(|id| id.scheme != "ip").map(name));
+        (!names.is_empty()).then(|| names.join(","))
+    }
+
     /// Appends the reply to `whoAmI`.
     pub fn put_description(&self, out: &mut Vec<u8>) {
         out.put_i32(self.0.len() as i32);
@@ -107,4 +123,8 @@ impl Identities {
 
 fn user_of(digest: &[u8]) -> &[u8] {
     digest.split(|byte| *byte == b':').next().unwrap_or_default()
+}
+
+fn hash_of(secret: &[u8]) -> String {
+    BASE64_STANDARD.encode(digest(&SHA1_FOR_LEGACY_USE_ONLY, secret))
 }

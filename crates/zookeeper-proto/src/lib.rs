@@ -39,6 +39,8 @@ pub use identities::Credentials;
 pub use liveness::TICK_MS;
 pub use read::{LongRead, ReadSummary, Reads};
 pub use sasl::SaslError;
+#[doc(hidden)]
+pub use sessions::{Audit, Ending, Summary};
 pub use sessions::{
     Config, ConnectionInfo, Job, MIN_TIMEOUT_MS, Outcome, Progress, Renewal, Sessions, Statistics,
 };

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 
 use bytes::{BufMut, Bytes};
 use quorate_kv::zookeeper::permission::{ADMIN, READ};
@@ -32,6 +33,8 @@ pub struct Reads {
     pub(crate) zxid: i64,
     /// The number of requests that `output` answers. The others wait for another job.
     pub(crate) answered: usize,
+    /// The positions of those among them that an ACL has refused, at least in part.
+    pub(crate) denied: Vec<usize>,
     /// How many paths of the first unanswered request are done, if that is a `setWatches`.
     pub(crate) restored: usize,
     pub(crate) output: Vec<u8>,
@@ -47,6 +50,7 @@ pub struct LongRead {
     xid: i32,
     read: Read,
     zxid: i64,
+    pub(crate) is_denied: Arc<AtomicBool>,
 }
 
 /// What monitoring learns about a read.
@@ -115,6 +119,7 @@ impl Reads {
             requests,
             zxid: 0,
             answered: 0,
+            denied: Vec::new(),
             restored: 0,
             output: Vec::new(),
             watches: Vec::new(),
@@ -227,9 +232,13 @@ impl Reads {
                         xid,
                         read,
                         zxid,
+                        is_denied: Arc::default(),
                     });
                     break;
                 }
+            }
+            if reader.is_denied {
+                self.denied.push(self.answered);
             }
             self.answered += 1;
         }
@@ -251,9 +260,10 @@ impl LongRead {
         let is_capped = matches!(self.read, Read::Multi(_)) && limit.rows > MULTI_READ_ROWS;
         let rows = if is_capped { MULTI_READ_ROWS } else { limit.rows };
         let mut reply = Vec::new();
-        match Reader::new(tree, &self.client, Limit { rows, ..limit })
-            .answer(self.xid, &self.read, &mut reply)
-        {
+        let mut reader = Reader::new(tree, &self.client, Limit { rows, ..limit });
+        let answered = reader.answer(self.xid, &self.read, &mut reply);
+        self.is_denied.store(reader.is_denied, SeqCst);
+        match answered {
             Err(ListError::Interrupted) if is_capped => Ok(self.refusal()),
             answered => answered.map(|()| reply),
         }
@@ -278,6 +288,8 @@ struct Reader<'a> {
     limit: Limit,
     /// Those of the current request.
     watches: Vec<(Bytes, Kinds)>,
+    /// Whether an ACL has refused a part of it.
+    is_denied: bool,
 }
 
 impl<'a> Reader<'a> {
@@ -288,12 +300,14 @@ impl<'a> Reader<'a> {
             client,
             limit,
             watches,
+            is_denied: false,
         }
     }
 
     /// Appends the reply, or nothing if it fails.
     fn answer(&mut self, xid: i32, read: &Read, out: &mut Vec<u8>) -> Result<(), ListError> {
         let (start, zxid) = (out.len(), self.tree.zxid());
+        self.is_denied = false;
         let Err(failed) = response::reply(out, xid, zxid, |out| self.put_body(read, out)) else {
             return Ok(());
         };
@@ -404,7 +418,9 @@ impl<'a> Reader<'a> {
     fn readable(&mut self, path: &[u8], permissions: i32) -> Result<Node, Failed> {
         let node = self.tree.node(path)?.ok_or(ErrorCode::NoNode)?;
         self.limit.spend(acl_rows(&node), 0)?;
-        node.acl.check(permissions, &self.client.identities)?;
+        let permitted = node.acl.check(permissions, &self.client.identities);
+        self.is_denied |= permitted.is_err();
+        permitted?;
         Ok(node)
     }
 

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use crate::input::{Input, InputError};
 use crate::metrics::Disconnect;
 use crate::shared::Task;
-use crate::{ByteStream, Frontend, Peer, jobs, words};
+use crate::{ByteStream, Frontend, Peer, audit, jobs, words};
 
 /// How long a client may take to send its first bytes.
 const FIRST_BYTES: Duration = Duration::from_secs(10);
@@ -119,7 +119,9 @@ async fn converse(
         .await
         .map_err(|_| End::Closed(CloseReason::Silent))??;
     if first.iter().all(u8::is_ascii_lowercase) {
-        let response = words::answer(frontend, str::from_utf8(&first).expect("it is ASCII")).await;
+        let word = str::from_utf8(&first).expect("it is ASCII");
+        audit::word(&frontend.handle, peer.address.map(|address| address.ip()), word);
+        let response = words::answer(frontend, word).await;
         let budget = frontend.handle.budget();
         let _memory =
             (response.capacity() > UNACCOUNTED_BYTES).then(|| budget.charge_response(response.capacity()));
@@ -277,8 +279,10 @@ impl<'a> Connection<'a> {
                     .handle
                     .record_session_client(info.session, self.address);
             }
+            let summaries = state.sessions.take_summaries(id);
             state.wake(Some(id));
             drop(state);
+            audit::requests(&self.frontend.handle, self.address, summaries);
 
             if let Some(reason) = progress.closed {
                 return Poll::Ready(Ok((reason, output)));
@@ -346,7 +350,8 @@ impl<'a> Connection<'a> {
 
 impl Drop for Connection<'_> {
     fn drop(&mut self) {
-        self.frontend.shared.remove(self.id);
+        let summaries = self.frontend.shared.remove(self.id);
+        audit::requests(&self.frontend.handle, self.address, summaries);
     }
 }
 

@@ -9,6 +9,7 @@
 //! | `words`, `metrics`, `totals`, `node_count` | Monitoring: the four-letter words, Prometheus series, and the size of the tree |
 //! | `jaas` | The file with the SASL users |
 
+mod audit;
 mod connection;
 mod input;
 mod jaas;
@@ -25,7 +26,7 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use quorate_replica::{Replica, ZooKeeper};
-use quorate_zookeeper_proto::Config;
+use quorate_zookeeper_proto::{Audit, Config};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
@@ -100,6 +101,11 @@ impl Frontend {
         config.max_batch_bytes = config.max_batch_bytes.min(handle.max_request_bytes() / 2);
         (config.max_watch_bytes, config.max_output_bytes) = (memory / 12, memory / 96);
         config.output_borrows_watch_memory = true;
+        config.audit = match handle.audit_log() {
+            None => Audit::Off,
+            Some(log) if log.includes_reads() => Audit::All,
+            Some(_) => Audit::Changes,
+        };
         let shared = Arc::new(Shared::new(config, member));
         handle.observe_tree(shared.clone());
         Frontend { handle, shared }

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use quorate::NodeId;
 use quorate_kv::zookeeper::{ChangeKind, Effect};
 use quorate_replica::TreeObserver;
-use quorate_zookeeper_proto::{Config, ConnectionId, Sessions};
+use quorate_zookeeper_proto::{CloseReason, Config, ConnectionId, Sessions, Summary};
 use tokio::sync::Notify;
 
 use crate::Member;
@@ -117,12 +117,16 @@ impl Shared {
         self.state.lock().expect("the sessions are consistent")
     }
 
-    /// Forgets a connection. This may run during a panic.
-    pub fn remove(&self, id: ConnectionId) {
-        if let Ok(mut state) = self.state.lock() {
-            state.tasks.remove(&id);
-            state.sessions.remove(id);
-        }
+    /// Forgets a connection, and returns its last summaries. This may run during a panic.
+    pub fn remove(&self, id: ConnectionId) -> Vec<Summary> {
+        let Ok(mut state) = self.state.lock() else {
+            return Vec::new();
+        };
+        state.tasks.remove(&id);
+        state.sessions.abort(id, CloseReason::Silent);
+        let summaries = state.sessions.take_summaries(id);
+        state.sessions.remove(id);
+        summaries
     }
 
     /// The monotonic time in milliseconds.

@@ -277,6 +277,8 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Monitoring, "log-level", Word(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", "Log level: debug, info, warn or error. dpanic, panic and fatal are treated as error."),
     as_etcd(Section::Monitoring, "log-format", Word(&["json", "console", "text"]), "json", "Log format: json or console (alias: text). If unset, console is used on a terminal and json elsewhere."),
     as_etcd(Section::Monitoring, "log-outputs", List, "default", "Log destination: stderr (aliases: default, systemd/journal), stdout, or the path of one file."),
+    as_etcd(Section::Monitoring, "audit-log", Text, "", "Record logins, denials, administration and writes as JSON lines in this file, or on stdout."),
+    as_etcd(Section::Monitoring, "audit-log-reads", Bool, "false", "Also record permitted reads, watches and renewals in the audit log."),
     as_etcd(Section::Monitoring, "warning-unary-request-duration", Duration, "0s", "Log requests that take longer than this, except those that wait for other clients. 0 means 300ms."),
     as_etcd(Section::Monitoring, "experimental-warning-unary-request-duration", Duration, "0s", "Former name of --warning-unary-request-duration."),
     as_etcd(Section::Monitoring, "listen-metrics-urls", List, "", "Additional URLs that serve only /metrics and health checks."),

@@ -355,6 +355,10 @@ const CONDITIONS: &[Condition] = &[
         Warning,
         |it| (it.recent().consul_requests, it.recent().consul_failures) = (1000, 60),
     ),
+    (&["QuorateAuditLogIncomplete"], "audit", Warning, |it| {
+        it.members.truncate(1);
+        it.vitals.audit.insert(Default::default()).last_drop_ms = Some(0)
+    }),
     (&["`not capable`"], "versions", Warning, |it| {
         leader(it).version = "0.2.0".into()
     }),

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_admin::activity::ClientMemory;
 use quorate_admin::repair::MemberRepairs;
+use quorate_replica::audit::{AuditLog, AuditStatus};
 use quorate_replica::events::Record;
 use quorate_replica::{CheckSummary, Lifecycle, Root, now_millis};
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,8 @@ pub(crate) struct Vitals {
     pub abandoned_timeline: Option<u64>,
     /// The state of the service checks, if the member runs them.
     pub services: Option<CheckSummary>,
+    /// The state of its audit log, if it has one.
+    pub audit: Option<AuditStatus>,
 }
 
 impl Question for VitalsQuestion {
@@ -93,6 +96,7 @@ impl Question for VitalsQuestion {
             connection_bytes: Some(handles.budget().connection_bytes() as u64),
             largest_client: handles.diagnostics.client_memory(root, 1).pop(),
             services: handles.diagnostics.check_summary(root),
+            audit: handles.audit_log().map(AuditLog::status),
             recent: console.environment.recent_counts(),
             files: files.ok().flatten(),
             abandoned_timeline: console.environment.backup().and_then(|it| it.health().abandoned),

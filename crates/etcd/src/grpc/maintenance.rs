@@ -3,6 +3,7 @@
 use quorate::{NodeId, Reason};
 use quorate_kv::{AlarmAction, AlarmKind, convert};
 use quorate_proto::etcdserverpb as pb;
+use quorate_replica::audit::Protocol;
 use quorate_replica::{Error, Lifecycle, MemberStatus, alarm_name};
 use tonic::{Request, Response, Status};
 
@@ -172,7 +173,13 @@ impl pb::maintenance_server::Maintenance for Api {
         request: Request<pb::DowngradeRequest>,
     ) -> Result<Response<pb::DowngradeResponse>, Status> {
         let (request, caller) = caller::split(request);
-        self.handles().cluster.admit_root(&caller).await.map_err(status)?;
+        let audit = self
+            .handles()
+            .audit(Protocol::Etcd.logged("Downgrade"), &caller, |_| ());
+        // No downgrade is ever carried out, so the line says only whether the caller might have asked for one.
+        audit
+            .end(self.handles().cluster.admit_root(&caller).await)
+            .map_err(status)?;
         match downgrade::Asked::of(request.action, &request.version)? {
             downgrade::Asked::Target(version) => {
                 // As in etcd, a member without a leader cannot tell.

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use quorate::{ChangeError, ChangeRefusal, Member, MemberChange, Membership, Promote, Reason};
 use quorate_base::NodeId;
 
+use crate::gate::audit::Protocol;
 use crate::{Caller, Cluster, Error, MemberInfo, MembershipError, ids, peer_address};
 
 /// Changes need the `root` role, and return the members after the change.
@@ -18,12 +19,16 @@ impl Cluster {
     /// # Errors
     /// See [`Error`].
     pub async fn list_members(&self, caller: &Caller, linearizable: bool) -> Result<Vec<MemberInfo>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        if linearizable {
-            self.sync().await?;
-        }
-        permit.check_user().await?;
-        Ok(self.members_unchecked())
+        let audit = self.audit(Protocol::Etcd.read("MemberList"), caller, |_| ());
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            if linearizable {
+                self.sync().await?;
+            }
+            permit.check_user().await?;
+            Ok(self.members_unchecked())
+        };
+        audit.around(request).await
     }
 
     /// Adds a member with these peer URLs, and returns its ID too.
@@ -36,36 +41,45 @@ impl Cluster {
         peer_urls: &[String],
         as_learner: bool,
     ) -> Result<(NodeId, Vec<MemberInfo>), Error> {
-        self.admit_root(caller).await?;
-        let addresses = addresses(peer_urls)?;
-        let now = authorize(self, caller).await?;
-        if self.options.strict_reconfig_check && !as_learner && !has_enough_started(&now) {
-            return Err(MembershipError::NotEnoughStarted.into());
-        }
-        if is_url_taken(&now, None, &addresses) {
-            return Err(MembershipError::UrlTaken.into());
-        }
-        let learners = now
-            .learners
-            .values()
-            .filter(|promote| **promote == Promote::Never);
-        if as_learner && learners.count() >= self.options.max_learners {
-            return Err(MembershipError::TooManyLearners.into());
-        }
-        let id = ids::added_member_id(peer_urls, quorate_env::wall_clock());
-        let change = MemberChange::AddLearner {
-            id,
-            promote: if as_learner {
-                Promote::Never
-            } else {
-                Promote::WhenCaughtUp
-            },
-            member: Member {
-                addresses,
-                ..Member::default()
-            },
+        let audit = self.audit(Protocol::Etcd.logged("MemberAdd"), caller, |line| {
+            line.urls(peer_urls);
+            line.value("learner", as_learner);
+        });
+        let request = async move {
+            self.admit_root(caller).await?;
+            let addresses = addresses(peer_urls)?;
+            let now = authorize(self, caller).await?;
+            if self.options.strict_reconfig_check && !as_learner && !has_enough_started(&now) {
+                return Err(MembershipError::NotEnoughStarted.into());
+            }
+            if is_url_taken(&now, None, &addresses) {
+                return Err(MembershipError::UrlTaken.into());
+            }
+            let learners = now
+                .learners
+                .values()
+                .filter(|promote| **promote == Promote::Never);
+            if as_learner && learners.count() >= self.options.max_learners {
+                return Err(MembershipError::TooManyLearners.into());
+            }
+            let id = ids::added_member_id(peer_urls, quorate_env::wall_clock());
+            let change = MemberChange::AddLearner {
+                id,
+                promote: if as_learner {
+                    Promote::Never
+                } else {
+                    Promote::WhenCaughtUp
+                },
+                member: Member {
+                    addresses,
+                    ..Member::default()
+                },
+            };
+            Ok((id, apply(self, change).await?))
         };
-        Ok((id, apply(self, change).await?))
+        audit
+            .around_with(request, |line, (id, _): &(NodeId, _)| line.member(id.0))
+            .await
     }
 
     /// Removes a member permanently.
@@ -73,9 +87,15 @@ impl Cluster {
     /// # Errors
     /// See [`Error`] and [`MembershipError`].
     pub async fn remove_member(&self, caller: &Caller, id: NodeId) -> Result<Vec<MemberInfo>, Error> {
-        self.admit_root(caller).await?;
-        authorize(self, caller).await?;
-        apply(self, MemberChange::Remove(id)).await
+        let audit = self.audit(Protocol::Etcd.logged("MemberRemove"), caller, |line| {
+            line.member(id.0)
+        });
+        let request = async move {
+            self.admit_root(caller).await?;
+            authorize(self, caller).await?;
+            apply(self, MemberChange::Remove(id)).await
+        };
+        audit.around(request).await
     }
 
     /// Makes a learner a voter.
@@ -83,13 +103,19 @@ impl Cluster {
     /// # Errors
     /// See [`Error`] and [`MembershipError`].
     pub async fn promote_member(&self, caller: &Caller, id: NodeId) -> Result<Vec<MemberInfo>, Error> {
-        self.admit_root(caller).await?;
-        let now = authorize(self, caller).await?;
-        if now.learners.get(&id) == Some(&Promote::WhenCaughtUp) {
-            // Clients have seen it as a voter from the start.
-            return Err(MembershipError::NotLearner.into());
-        }
-        apply(self, MemberChange::Promote(id)).await
+        let audit = self.audit(Protocol::Etcd.logged("MemberPromote"), caller, |line| {
+            line.member(id.0)
+        });
+        let request = async move {
+            self.admit_root(caller).await?;
+            let now = authorize(self, caller).await?;
+            if now.learners.get(&id) == Some(&Promote::WhenCaughtUp) {
+                // Clients have seen it as a voter from the start.
+                return Err(MembershipError::NotLearner.into());
+            }
+            apply(self, MemberChange::Promote(id)).await
+        };
+        audit.around(request).await
     }
 
     /// Replaces the peer URLs of a member.
@@ -102,21 +128,28 @@ impl Cluster {
         id: NodeId,
         peer_urls: &[String],
     ) -> Result<Vec<MemberInfo>, Error> {
-        self.admit_root(caller).await?;
-        let now = authorize(self, caller).await?;
-        let member = now.members.get(&id).ok_or(MembershipError::NotFound)?;
-        let addresses = addresses(peer_urls)?;
-        if is_url_taken(&now, Some(id), &addresses) {
-            return Err(MembershipError::UrlTaken.into());
-        }
-        if member.addresses == addresses {
-            return Ok(self.members_of(&now));
-        }
-        let member = Member {
-            addresses,
-            ..member.clone()
+        let audit = self.audit(Protocol::Etcd.logged("MemberUpdate"), caller, |line| {
+            line.member(id.0);
+            line.urls(peer_urls);
+        });
+        let request = async move {
+            self.admit_root(caller).await?;
+            let now = authorize(self, caller).await?;
+            let member = now.members.get(&id).ok_or(MembershipError::NotFound)?;
+            let addresses = addresses(peer_urls)?;
+            if is_url_taken(&now, Some(id), &addresses) {
+                return Err(MembershipError::UrlTaken.into());
+            }
+            if member.addresses == addresses {
+                return Ok(self.members_of(&now));
+            }
+            let member = Member {
+                addresses,
+                ..member.clone()
+            };
+            apply(self, MemberChange::Describe { id, member }).await
         };
-        apply(self, MemberChange::Describe { id, member }).await
+        audit.around(request).await
     }
 }
 

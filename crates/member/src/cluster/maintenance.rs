@@ -6,10 +6,12 @@ use quorate::TransferError;
 use quorate_base::NodeId;
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv, NoRoom, ReadView, Response};
 use tokio::sync::OwnedSemaphorePermit;
+use tracing::field::display;
 
+use crate::gate::audit::Protocol;
 use crate::gate::permit::{Permit, Rows};
 use crate::gate::workers::Work;
-use crate::{Caller, Cluster, Code, Error, Lifecycle, MemberInfo, Reply};
+use crate::{Caller, Cluster, Code, Error, Lifecycle, MemberInfo, Reply, alarm_name};
 
 /// How often a defragmentation is tried. A full disk may have room for the copy a moment later, since the log
 /// removes what the last flush made durable.
@@ -42,29 +44,41 @@ impl Cluster {
         member: u64,
         kind: Option<AlarmKind>,
     ) -> Result<Reply<Vec<Alarm>>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        match action {
-            AlarmAction::Get => permit.check_user().await?,
-            AlarmAction::Activate | AlarmAction::Deactivate => {
-                permit.check_root().await?;
-                permit.confirm_root().await?;
+        let audit = self.audit(
+            Protocol::Etcd.operation("Alarm", action == AlarmAction::Get),
+            caller,
+            |line| {
+                line.text("action", &format!("{action:?}").to_lowercase());
+                line.text("alarm", kind.map_or("", alarm_name));
+                line.member(member);
+            },
+        );
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            match action {
+                AlarmAction::Get => permit.check_user().await?,
+                AlarmAction::Activate | AlarmAction::Deactivate => {
+                    permit.check_root().await?;
+                    permit.confirm_root().await?;
+                }
             }
-        }
-        if action == AlarmAction::Get && self.gate.is_stalled() {
-            // The list would never be committed.
-            let mut value = self.with_pending_alarms(self.read_unchecked(true, Kv::alarms).await?);
-            value.retain(|alarm| kind.is_none_or(|kind| kind == alarm.kind));
-            let revision = self.revision();
-            return Ok(Reply { revision, value });
-        }
-        let applied = permit.propose(&Command::Alarm { action, member, kind }).await?;
-        match applied.response {
-            Response::Alarm(value) => Ok(Reply {
-                revision: applied.revision,
-                value,
-            }),
-            _ => Err(Error::mismatched_response()),
-        }
+            if action == AlarmAction::Get && self.gate.is_stalled() {
+                // The list would never be committed.
+                let mut value = self.with_pending_alarms(self.read_unchecked(true, Kv::alarms).await?);
+                value.retain(|alarm| kind.is_none_or(|kind| kind == alarm.kind));
+                let revision = self.revision();
+                return Ok(Reply { revision, value });
+            }
+            let applied = permit.propose(&Command::Alarm { action, member, kind }).await?;
+            match applied.response {
+                Response::Alarm(value) => Ok(Reply {
+                    revision: applied.revision,
+                    value,
+                }),
+                _ => Err(Error::mismatched_response()),
+            }
+        };
+        audit.around(request).await
     }
 
     /// Returns the store's unused space to the file system. The member keeps serving meanwhile. Needs the `root`
@@ -73,15 +87,19 @@ impl Cluster {
     /// # Errors
     /// [`Error::Defragment`] if the disk has no space for the copy.
     pub async fn defragment(&self, caller: &Caller) -> Result<(), Error> {
-        let permit = self.gate.admit_on_voter(caller).await?;
-        permit.check_root().await?;
-        for _ in 1..DEFRAGMENTATIONS {
-            if self.defragment_once().await?.is_ok() {
-                return Ok(());
+        let audit = self.audit(Protocol::Etcd.logged("Defragment"), caller, |_| ());
+        let request = async move {
+            let permit = self.gate.admit_on_voter(caller).await?;
+            permit.check_root().await?;
+            for _ in 1..DEFRAGMENTATIONS {
+                if self.defragment_once().await?.is_ok() {
+                    return Ok(());
+                }
+                tokio::time::sleep(PAUSE).await;
             }
-            tokio::time::sleep(PAUSE).await;
-        }
-        self.defragment_once().await?.map_err(Error::Defragment)
+            self.defragment_once().await?.map_err(Error::Defragment)
+        };
+        audit.around(request).await
     }
 
     /// A hash of this member's whole store. It does not depend on the log, so restarts and elections leave it
@@ -90,11 +108,15 @@ impl Cluster {
     /// # Errors
     /// See [`Error`].
     pub async fn hash(&self, caller: &Caller) -> Result<u32, Error> {
-        let permit = self.gate.admit_on_voter(caller).await?;
-        permit.check_root().await?;
-        permit
-            .read_view(Work::Hash, move |view| view.content_hash())
-            .await
+        let audit = self.audit(Protocol::Etcd.logged("Hash"), caller, |_| ());
+        let request = async move {
+            let permit = self.gate.admit_on_voter(caller).await?;
+            permit.check_root().await?;
+            permit
+                .read_view(Work::Hash, move |view| view.content_hash())
+                .await
+        };
+        audit.around(request).await
     }
 
     /// A hash of this member's keys up to a revision; 0 means the latest. Needs the `root` role.
@@ -102,11 +124,15 @@ impl Cluster {
     /// # Errors
     /// See [`Error`].
     pub async fn hash_kv(&self, caller: &Caller, revision: i64) -> Result<HashKv, Error> {
-        let permit = self.gate.admit_on_voter(caller).await?;
-        permit.check_root().await?;
-        permit
-            .read_view(Work::Hash, move |view| view.hash_kv(revision))
-            .await
+        let audit = self.audit(Protocol::Etcd.logged("HashKV"), caller, |_| ());
+        let request = async move {
+            let permit = self.gate.admit_on_voter(caller).await?;
+            permit.check_root().await?;
+            permit
+                .read_view(Work::Hash, move |view| view.hash_kv(revision))
+                .await
+        };
+        audit.around(request).await
     }
 
     /// This member's state for a snapshot. Waits while too many snapshots are in progress. Learners serve
@@ -115,7 +141,11 @@ impl Cluster {
     /// # Errors
     /// See [`Error`]. A member refuses if it has restarted without a quorum and may lack writes that it had served.
     pub async fn snapshot(&self, caller: &Caller) -> Result<SnapshotView, Error> {
-        let snapshot = self.snapshot_even_if_incomplete(caller).await?;
+        self.begin_snapshot(caller, |snapshot| self.check_complete(snapshot))
+            .await
+    }
+
+    fn check_complete(&self, snapshot: &SnapshotView) -> Result<(), Error> {
         // The log does not record that its last entries were committed. Only a leader can tell.
         let node = self.node().status();
         if snapshot.is_stale && self.lifecycle() == Lifecycle::Stale && node.last_log.index > node.applied {
@@ -129,7 +159,7 @@ impl Cluster {
                     .into(),
             });
         }
-        Ok(snapshot)
+        Ok(())
     }
 
     /// Like [`snapshot`](Cluster::snapshot), for a caller that tells its user if the view
@@ -138,6 +168,27 @@ impl Cluster {
     /// # Errors
     /// See [`Error`].
     pub async fn snapshot_even_if_incomplete(&self, caller: &Caller) -> Result<SnapshotView, Error> {
+        self.begin_snapshot(caller, |_| Ok(())).await
+    }
+
+    /// A snapshot has every key and password hash, so even the server's own log names its user.
+    async fn begin_snapshot(
+        &self,
+        caller: &Caller,
+        check: impl FnOnce(&SnapshotView) -> Result<(), Error>,
+    ) -> Result<SnapshotView, Error> {
+        let mut audit = self.audit(Protocol::Etcd.logged("Snapshot"), caller, |_| ());
+        let snapshot = self.snapshot_view(caller).await.and_then(|(snapshot, revision)| {
+            check(&snapshot)?;
+            let (by, from) = (self.client(caller).user(), caller.address.map(display));
+            tracing::info!(by, from, revision, "sending a snapshot to a client");
+            audit.note(|line| line.revision = Some(revision));
+            Ok(snapshot)
+        });
+        audit.end(snapshot)
+    }
+
+    async fn snapshot_view(&self, caller: &Caller) -> Result<(SnapshotView, i64), Error> {
         let permit = self.gate.admit_local(caller).await?;
         permit.check_root().await?;
         let turn = self.state.snapshots.clone().acquire_owned().await;
@@ -147,12 +198,15 @@ impl Cluster {
         if is_stale {
             tracing::warn!("a snapshot was requested that no leader confirms: it may lack recent writes");
         }
-        Ok(SnapshotView {
-            permit: turn.map_err(|_| Error::Stopped)?,
-            view: view_for_root(permit).await?,
+        let turn = turn.map_err(|_| Error::Stopped)?;
+        let (view, revision) = view_for_root(permit).await?;
+        let snapshot = SnapshotView {
+            permit: turn,
+            view,
             members: self.members_unchecked(),
             is_stale,
-        })
+        };
+        Ok((snapshot, revision))
     }
 
     /// Transfers leadership from this member to a voter. Needs the `root` role.
@@ -160,16 +214,22 @@ impl Cluster {
     /// # Errors
     /// [`Error::Transfer`] if this member is not the leader, or the target does not take over.
     pub async fn transfer_leadership(&self, caller: &Caller, target: NodeId) -> Result<(), Error> {
-        self.admit_root(caller).await?;
-        let now = self.node().status();
-        if !now.is_leader() {
-            return Err(TransferError::NotLeader(now.leader).into());
-        }
-        if !now.membership.voters.contains(&target) {
-            return Err(TransferError::NotMember.into());
-        }
-        self.node().transfer(Some(target)).await?;
-        Ok(())
+        let audit = self.audit(Protocol::Etcd.logged("MoveLeader"), caller, |line| {
+            line.member(target.0)
+        });
+        let request = async move {
+            self.admit_root(caller).await?;
+            let now = self.node().status();
+            if !now.is_leader() {
+                return Err(TransferError::NotLeader(now.leader).into());
+            }
+            if !now.membership.voters.contains(&target) {
+                return Err(TransferError::NotMember.into());
+            }
+            self.node().transfer(Some(target)).await?;
+            Ok(())
+        };
+        audit.around(request).await
     }
 
     async fn defragment_once(&self) -> Result<Result<(), NoRoom>, Error> {
@@ -191,11 +251,11 @@ impl Cluster {
     }
 }
 
-/// A view of the whole store, if the users in that same view give the caller the `root` role.
-async fn view_for_root(permit: Permit<'_>) -> Result<ReadView, Error> {
+/// A view of the whole store with its revision, if the users in that same view give the caller the `root` role.
+async fn view_for_root(permit: Permit<'_>) -> Result<(ReadView, i64), Error> {
     let view = permit.read(true, Rows::InMemory, |kv, who| {
         kv.auth().check_root(who)?;
-        Ok(kv.read_view())
+        Ok((kv.read_view(), kv.revision()))
     });
     view.await
 }

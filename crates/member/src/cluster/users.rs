@@ -3,14 +3,17 @@
 
 use std::mem::take;
 
+use bytes::Bytes;
 use quorate_kv::auth::{Auth, AuthChange, ROOT};
 use quorate_kv::{AuthError, Command, Requester, Response};
 use quorate_proto::authpb::Permission;
+use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::AuthUserChangePasswordRequest;
 use quorate_proto::quoratepb::Login;
 use quorate_proto::quoratepb::auth_command::Change;
 use tracing::field::display;
 
+use crate::gate::audit::Protocol;
 use crate::gate::auth::{USERS_LEVEL, stored_hash, tokens};
 use crate::gate::permit::{Permit, Rows};
 use crate::{Caller, Cluster, Code, Error, LoginError, Reply};
@@ -31,17 +34,34 @@ impl Cluster {
     /// # Errors
     /// See [`Error`]. Changes that only members make, such as logins, are denied.
     pub async fn change_auth(&self, caller: &Caller, mut change: AuthChange) -> Result<i64, Error> {
-        let permit = self.gate.admit(caller).await?;
-        self.hash_password(permit, &mut change.0).await?;
-        self.member.check_level(USERS_LEVEL)?;
         let (what, user, role) = change.describe();
         let (user, role) = (user.to_owned(), role.to_owned());
-        let applied = permit.propose(&Command::Auth(change)).await?;
-        let by = permit.requester().await.ok().flatten().map(|who| who.user);
-        let named = |name: String| Some(name).filter(|name| !name.is_empty());
-        let (user, role, from) = (named(user), named(role), caller.address.map(display));
-        tracing::info!(user, role, by, from, "{what}");
-        Ok(applied.revision)
+        let (access, key, range_end) = permission_of(&change.0);
+        let audit = self.audit(Protocol::Etcd.logged(method_of(&change.0)), caller, |line| {
+            line.text("target_user", &user);
+            line.text("role", &role);
+            if !key.is_empty() {
+                line.range(access, &key, &range_end);
+            }
+        });
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            self.hash_password(permit, &mut change.0).await?;
+            self.member.check_level(USERS_LEVEL)?;
+            // The change may end the caller's own token.
+            let by = permit.requester().await?.map(|who| who.user);
+            let applied = permit.propose(&Command::Auth(change)).await?;
+            let named = |name: String| Some(name).filter(|name| !name.is_empty());
+            let (user, role, from) = (named(user), named(role), caller.address.map(display));
+            let shown = |key: &Bytes| named(key.escape_ascii().to_string());
+            let (key, range_end) = (shown(&key), shown(&range_end));
+            let permission = Some(access).filter(|_| key.is_some());
+            tracing::info!(user, role, permission, key, range_end, by, from, "{what}");
+            Ok(applied.revision)
+        };
+        audit
+            .around_with(request, |line, revision| line.revision = Some(*revision))
+            .await
     }
 
     pub(super) async fn reset_root_password(&self, hashed_password: String) -> Result<(), Error> {
@@ -59,7 +79,12 @@ impl Cluster {
             hashed_password,
             ..AuthUserChangePasswordRequest::default()
         });
-        let applied = self.gate.propose_own(&Command::Auth(AuthChange(change))).await;
+        let audit = self.audit(
+            Protocol::Local.logged("UserChangePassword"),
+            &Caller::default(),
+            |line| line.text("target_user", ROOT),
+        );
+        let applied = audit.end(self.gate.propose_own(&Command::Auth(AuthChange(change))).await);
         let outcome = match &applied {
             Ok(_) => "was",
             Err(Error::OutcomeUnknown(_)) => "may have been",
@@ -114,9 +139,15 @@ impl Cluster {
     /// # Errors
     /// See [`Error`].
     pub async fn login(&self, caller: &Caller, name: String, password: &str) -> Result<Reply<String>, Error> {
-        self.admit(caller).await?;
-        self.sync().await?;
-        self.issue_token(caller, name, password, true).await
+        let audit = self.audit(Protocol::Etcd.logged("Authenticate"), caller, |line| {
+            line.login = Some(name.clone())
+        });
+        let request = async move {
+            self.admit(caller).await?;
+            self.sync().await?;
+            self.issue_token(caller, name, password, true).await
+        };
+        audit.around(request).await
     }
 
     /// Like [`login`](Cluster::login), but also on a learner and without a leader, so that an operator can look at a
@@ -208,7 +239,8 @@ impl Cluster {
             let (enabled, revision) = (auth.is_enabled(), auth.revision());
             Ok(AuthStatus { enabled, revision })
         };
-        self.read_auth(caller, status).await
+        let audit = self.audit(Protocol::Etcd.read("AuthStatus"), caller, |_| ());
+        audit.around(self.read_auth(caller, status)).await
     }
 
     /// The names of all users. Needs the `root` role.
@@ -220,7 +252,8 @@ impl Cluster {
             auth.check_root(who)?;
             Ok(auth.users().keys().cloned().collect())
         };
-        self.read_auth(caller, list).await
+        let audit = self.audit(Protocol::Etcd.read("UserList"), caller, |_| ());
+        audit.around(self.read_auth(caller, list)).await
     }
 
     /// The names of all roles. Needs the `root` role.
@@ -232,7 +265,8 @@ impl Cluster {
             auth.check_root(who)?;
             Ok(auth.roles().cloned().collect())
         };
-        self.read_auth(caller, list).await
+        let audit = self.audit(Protocol::Etcd.read("RoleList"), caller, |_| ());
+        audit.around(self.read_auth(caller, list)).await
     }
 
     /// The roles of a user. Needs the `root` role, except for the caller's own user.
@@ -240,6 +274,9 @@ impl Cluster {
     /// # Errors
     /// See [`Error`].
     pub async fn user_roles(&self, caller: &Caller, name: String) -> Result<Reply<Vec<String>>, Error> {
+        let audit = self.audit(Protocol::Etcd.read("UserGet"), caller, |line| {
+            line.text("target_user", &name)
+        });
         let roles = move |auth: &Auth, who: Option<&Requester>| {
             if who.map_or("", |who| &who.user) != name {
                 auth.check_root(who)?;
@@ -247,7 +284,7 @@ impl Cluster {
             let user = auth.users().get(&name).ok_or(AuthError::UserNotFound)?;
             Ok(user.roles.iter().cloned().collect())
         };
-        self.read_auth(caller, roles).await
+        audit.around(self.read_auth(caller, roles)).await
     }
 
     /// The permissions of a role. Needs the `root` role, except for the caller's own roles.
@@ -259,6 +296,9 @@ impl Cluster {
         caller: &Caller,
         role: String,
     ) -> Result<Reply<Vec<Permission>>, Error> {
+        let audit = self.audit(Protocol::Etcd.read("RoleGet"), caller, |line| {
+            line.text("role", &role)
+        });
         let permissions = move |auth: &Auth, who: Option<&Requester>| {
             let user = who.and_then(|who| auth.users().get(&who.user));
             if !user.is_some_and(|user| user.roles.contains(&role)) {
@@ -266,7 +306,7 @@ impl Cluster {
             }
             auth.role(&role)
         };
-        self.read_auth(caller, permissions).await
+        audit.around(self.read_auth(caller, permissions)).await
     }
 
     /// A linearizable read of users and roles.
@@ -281,5 +321,42 @@ impl Cluster {
             Ok(Reply { revision, value })
         });
         found.await
+    }
+}
+
+/// The method of etcd's API that makes a change.
+fn method_of(change: &Change) -> &'static str {
+    match change {
+        Change::Enable(_) => "AuthEnable",
+        Change::Disable(_) => "AuthDisable",
+        Change::UserAdd(_) => "UserAdd",
+        Change::UserDelete(_) => "UserDelete",
+        Change::UserChangePassword(_) => "UserChangePassword",
+        Change::UserGrantRole(_) => "UserGrantRole",
+        Change::UserRevokeRole(_) => "UserRevokeRole",
+        Change::RoleAdd(_) => "RoleAdd",
+        Change::RoleDelete(_) => "RoleDelete",
+        Change::RoleGrantPermission(_) => "RoleGrantPermission",
+        Change::RoleRevokePermission(_) => "RoleRevokePermission",
+        Change::Login(_) => "Authenticate",
+        Change::HistoryBegin(_) => "HistoryBegin",
+    }
+}
+
+/// What a change grants or revokes, with the range of keys. The key is empty if the change concerns no permission.
+fn permission_of(change: &Change) -> (&'static str, Bytes, Bytes) {
+    match change {
+        Change::RoleGrantPermission(grant) => {
+            let granted = grant.perm.clone().unwrap_or_default();
+            let access = match Type::try_from(granted.perm_type) {
+                Ok(Type::Read) => "read",
+                Ok(Type::Write) => "write",
+                Ok(Type::Readwrite) => "readwrite",
+                Err(_) => "invalid",
+            };
+            (access, granted.key, granted.range_end)
+        }
+        Change::RoleRevokePermission(revoke) => ("revoke", revoke.key.clone(), revoke.range_end.clone()),
+        _ => Default::default(),
     }
 }

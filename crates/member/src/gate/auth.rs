@@ -166,6 +166,26 @@ impl Authentication {
         Ok(user.map(|user| Requester { user, revision }))
     }
 
+    /// Identifies a caller for a record, without waiting. While authentication is off, this is the user of the client's
+    /// certificate. It authorizes nothing: the token may be one that the request does not accept.
+    pub(crate) fn known_user(&self, credentials: &Credentials) -> Option<String> {
+        let Some(token) = credentials.token.as_ref().filter(|_| self.is_enabled()) else {
+            return self.certificate_user(credentials);
+        };
+        let signer = self.jwt.as_ref().and_then(|jwt| jwt.user(token).ok());
+        signer
+            .map(|who| who.user)
+            .or_else(|| self.tokens.user(token, &self.state()).ok())
+    }
+
+    /// The user in a token of the form `USER:PASSWORD`, if this member has verified the password before.
+    pub(crate) fn verified_password_user<'a>(&self, credentials: &'a Credentials) -> Option<&'a str> {
+        let (name, password) = credentials.token.as_deref()?.split_once(':')?;
+        let auth = self.state();
+        let hash = &auth.users().get(name)?.password;
+        self.passwords.is_known(name, password, hash).then_some(name)
+    }
+
     /// The user whom the client's certificate names.
     fn certificate_user(&self, credentials: &Credentials) -> Option<String> {
         let name = credentials.certificate_name.as_deref();

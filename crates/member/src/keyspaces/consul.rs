@@ -3,6 +3,7 @@
 //! | Module | Job |
 //! | --- | --- |
 //! | `activity` | Records requests for `quorate top` |
+//! | `audit` | Describes requests for the audit log |
 //! | `reads` | Identifies the user, and reads within the memory budget |
 //! | `renewable` | Remembers sessions, so that their renewals need not read the store |
 //! | `results` | Reserves memory for the results of a write |
@@ -13,6 +14,7 @@
 //! | `node_checks` | Ends the sessions that depend on a lost member, on the leader |
 
 mod activity;
+mod audit;
 mod catalog;
 pub(crate) mod checks;
 pub(crate) mod delays;
@@ -38,6 +40,7 @@ use quorate_kv::reserved::Limit;
 use quorate_kv::{Applied, Detail, Event, EventBatch, EventKind, ListError, Requester};
 use tokio::time::Instant;
 
+use crate::gate::audit::{Protocol, Record};
 use crate::gate::budget::Reservation;
 use crate::gate::permit::Permit;
 use crate::gate::results::Kept;
@@ -125,11 +128,19 @@ impl Consul {
         query: Query,
         options: QueryOptions,
     ) -> Result<Charged<Found>, Error> {
-        let (rows, query) = (query.rows(), Arc::new(query));
-        let shared = query.clone();
-        let read = move |state: State<'_>, _, limit: &mut Limit| state.query(&shared, limit);
-        let record = |client: ForeignClient<'_>, found: &Found| self.record_query(client, &query, found);
-        self.read_blocking(caller, rows, options, read, |found| found.index, record)
+        let audit = audit::query(self, caller, &query);
+        let request = async move {
+            let (rows, query) = (query.rows(), Arc::new(query));
+            let shared = query.clone();
+            let read = move |state: State<'_>, _, limit: &mut Limit| state.query(&shared, limit);
+            let record = |client: ForeignClient<'_>, found: &Found| self.record_query(client, &query, found);
+            self.read_blocking(caller, rows, options, read, |found| found.index, record)
+                .await
+        };
+        audit
+            .around_with(request, |line, found: &Charged<Found>| {
+                line.revision = Some(found.value.index)
+            })
             .await
     }
 
@@ -185,6 +196,18 @@ impl Consul {
         ops: Vec<Op>,
         stale: bool,
     ) -> Result<Charged<TxnResult>, Error> {
+        let mut audit = audit::txn(self, caller, &ops);
+        let result = self.run_txn(caller, ops, stale, &mut audit).await;
+        audit::end_txn(audit, result)
+    }
+
+    async fn run_txn(
+        &self,
+        caller: &Caller,
+        ops: Vec<Op>,
+        stale: bool,
+        audit: &mut Record,
+    ) -> Result<Charged<TxnResult>, Error> {
         let begun = tokio::time::Instant::now();
         if !ops.iter().any(|op| op.verb.is_write()) {
             let permit = self.gate.admit_read(caller, stale).await?;
@@ -206,7 +229,7 @@ impl Consul {
                 ops: ops.clone(),
                 elapsed_delay,
             };
-            let (Outcome::Txn(value), who) = self.write_consul(caller, command).await? else {
+            let (Outcome::Txn(value), who) = self.write_consul(caller, command, audit).await? else {
                 return Err(Error::mismatched_response());
             };
             if let Err([(_, Failure::Delayed(delay))]) = value.as_ref().map_err(Vec::as_slice)
@@ -229,21 +252,27 @@ impl Consul {
     /// # Errors
     /// As for [`consul_txn`](Consul::consul_txn).
     pub async fn create_consul_session(&self, caller: &Caller, session: Session) -> Result<SessionId, Error> {
-        loop {
-            let random = quorate_env::random_bytes::<16>();
-            let random =
-                random.map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
-            let id = SessionId(u128::from_be_bytes(random));
-            let command = Command::CreateSession(Session {
-                id,
-                ..session.clone()
-            });
-            let (outcome, who) = self.write_consul(caller, command).await?;
-            if outcome != Outcome::IdInUse {
-                self.record_session_owner(caller, who, id);
-                return Ok(id);
+        let mut audit = self.audit(Protocol::Consul.logged("session/create"), caller, |_| ());
+        let request = async {
+            loop {
+                let random = quorate_env::random_bytes::<16>();
+                let random = random
+                    .map_err(|_| Error::Internal("the system's random number generator failed".into()))?;
+                let id = SessionId(u128::from_be_bytes(random));
+                let command = Command::CreateSession(Session {
+                    id,
+                    ..session.clone()
+                });
+                let (outcome, who) = self.write_consul(caller, command, &mut audit).await?;
+                if outcome != Outcome::IdInUse {
+                    audit.note(|line| line.lease(id.lease()));
+                    self.record_session_owner(caller, who, id);
+                    return Ok(id);
+                }
             }
-        }
+        };
+        let result = request.await;
+        audit.end(result)
     }
 
     /// Ends a session, if it exists. The caller must be allowed to write its keys.
@@ -251,8 +280,13 @@ impl Consul {
     /// # Errors
     /// As for [`consul_txn`](Consul::consul_txn).
     pub async fn destroy_consul_session(&self, caller: &Caller, id: SessionId) -> Result<(), Error> {
-        self.write_consul(caller, Command::DestroySession(id)).await?;
-        Ok(())
+        let mut audit = self.audit(Protocol::Consul.logged("session/destroy"), caller, |line| {
+            line.lease(id.lease())
+        });
+        let result = self
+            .write_consul(caller, Command::DestroySession(id), &mut audit)
+            .await;
+        audit.end(result).map(drop)
     }
 
     /// Renews a session. Returns `None` if it does not exist or has expired.
@@ -264,21 +298,27 @@ impl Consul {
         caller: &Caller,
         id: SessionId,
     ) -> Result<Option<Session>, Error> {
-        // Without renewals during a CORRUPT alarm, the session would expire when that ends.
-        let gate = self.gate.ignoring_disputes();
-        let permit = gate.admit(caller).await?;
-        self.adopt_session_rules().await?;
-        let find = |who| {
-            self.state
-                .renewable
-                .find(permit, self.gate.auth.is_enabled(), who, id)
+        let audit = self.audit(Protocol::Consul.read("session/renew"), caller, |line| {
+            line.lease(id.lease())
+        });
+        let request = async move {
+            // Without renewals during a CORRUPT alarm, the session would expire when that ends.
+            let gate = self.gate.ignoring_disputes();
+            let permit = gate.admit(caller).await?;
+            self.adopt_session_rules().await?;
+            let find = |who| {
+                self.state
+                    .renewable
+                    .find(permit, self.gate.auth.is_enabled(), who, id)
+            };
+            let (Some(session), who) = as_user(permit, find).await? else {
+                return Ok(None);
+            };
+            self.record_session_owner(caller, who, id);
+            let left = crate::store::leases::renew(permit.store(), &[id.lease()]).await?;
+            Ok(matches!(left[..], [Some(_)]).then_some(session))
         };
-        let (Some(session), who) = as_user(permit, find).await? else {
-            return Ok(None);
-        };
-        self.record_session_owner(caller, who, id);
-        let left = crate::store::leases::renew(permit.store(), &[id.lease()]).await?;
-        Ok(matches!(left[..], [Some(_)]).then_some(session))
+        audit.around(request).await
     }
 
     /// The members as this one knows them, and the index of its last applied entry.
@@ -286,11 +326,15 @@ impl Consul {
     /// # Errors
     /// If the token is missing or wrong.
     pub async fn consul_nodes(&self, caller: &Caller) -> Result<(u64, Vec<MemberInfo>), Error> {
-        let permit = self.gate.admit_local(caller).await?;
-        let who = permit.password_requester().await?;
-        self.gate.auth.state().check_user(who.as_ref())?;
-        let applied = self.member.status.borrow().applied.0;
-        Ok((applied, self.cluster.members_unchecked()))
+        let audit = self.audit(Protocol::Consul.read("members"), caller, |_| ());
+        let request = async move {
+            let permit = self.gate.admit_local(caller).await?;
+            let who = permit.password_requester().await?;
+            self.gate.auth.state().check_user(who.as_ref())?;
+            let applied = self.member.status.borrow().applied.0;
+            Ok((applied, self.cluster.members_unchecked()))
+        };
+        audit.around(request).await
     }
 
     /// The peer URL of each voter. As in Consul, whose health probes ask for them, they need no token.
@@ -333,6 +377,7 @@ impl Consul {
         &self,
         caller: &Caller,
         command: Command,
+        audit: &mut Record,
     ) -> Result<(Outcome, Option<Requester>), Error> {
         let permit = self.gate.admit(caller).await?;
         self.member
@@ -351,7 +396,9 @@ impl Consul {
             self.gate.pace_write().await;
             self.propose_consul(permit, who, command.clone()).await
         };
-        as_user(permit, write).await
+        let ((outcome, revision), who) = as_user(permit, write).await?;
+        audit.note(|line| line.revision = Some(revision));
+        Ok((outcome, who))
     }
 
     async fn propose_consul(
@@ -359,7 +406,7 @@ impl Consul {
         permit: Permit<'_>,
         who: Option<Requester>,
         command: Command,
-    ) -> Result<Outcome, Error> {
+    ) -> Result<(Outcome, i64), Error> {
         // It makes the command differ from every other, so that each request gets its own outcome.
         let id = RandomState::default().hash_one(0);
         let (journal, client) = (self.records.journal.clone(), permit.caller.address);
@@ -372,7 +419,7 @@ impl Consul {
             }
         };
         let command = Proposal { who, id, command }.encode();
-        let (_, detail) = permit.propose_detailed(command, note_client).await?;
+        let (applied, detail) = permit.propose_detailed(command, note_client).await?;
         let Some(Kept::Small(Detail::Consul { outcome, .. })) = detail else {
             return Err(Error::mismatched_response());
         };
@@ -395,7 +442,7 @@ impl Consul {
                 message: "etcd clients use keys under __quorate/ or reserved lease IDs; remove them first"
                     .into(),
             }),
-            outcome => Ok(outcome),
+            outcome => Ok((outcome, applied.revision)),
         }
     }
 }

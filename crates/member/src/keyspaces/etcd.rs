@@ -1,5 +1,6 @@
 //! etcd's keyspace: keys, leases and watches.
 
+mod audit;
 pub(crate) mod hub;
 pub(crate) mod keys;
 pub(crate) mod leases;

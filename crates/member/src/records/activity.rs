@@ -22,7 +22,6 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use futures_util::FutureExt;
 use quorate_admin::activity::SlowRequest;
 use tokio::time::Instant;
 
@@ -116,20 +115,8 @@ impl Common {
 
     /// Identifies a caller without waiting. After a request has succeeded, this member knows its token.
     pub(crate) fn client(&self, caller: &Caller) -> Client {
-        let who = if self.gate.auth.is_enabled() && self.gate.auth.jwt.is_none() {
-            self.gate
-                .auth
-                .requester(&caller.credentials, None, &self.gate.auth.state())
-                .ok()
-        } else {
-            // This waits only for stored tokens.
-            self.gate
-                .watch_owner(&caller.credentials)
-                .now_or_never()
-                .and_then(Result::ok)
-        };
-        let who = who.flatten();
-        Client::new(caller.address, who.as_ref().map(|who| who.user.as_str()))
+        let user = self.gate.auth.known_user(&caller.credentials);
+        Client::new(caller.address, user.as_deref())
     }
 }
 

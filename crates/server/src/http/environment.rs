@@ -96,6 +96,8 @@ impl Environment for Context {
                 self.options.zookeeper.credentials.are_required.to_string(),
             ));
         }
+        let audit_log = self.options.audit_log.as_ref();
+        settings.extend(audit_log.map(|log| ("audit-log-reads", log.includes_reads().to_string())));
         let backup = config.backup.as_ref();
         settings.extend(backup.map(|backup| ("backup-retention", duration(backup.retention))));
         if !self.options.consul_ports.is_empty() {

@@ -27,7 +27,7 @@ mod network;
 mod probes;
 mod watchers;
 mod wire;
-mod zookeeper;
+pub mod zookeeper;
 
 use quorate_testkit::Random;
 

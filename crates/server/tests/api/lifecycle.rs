@@ -1,7 +1,7 @@
 //! What every route of every port answers in each state of a member's lifecycle, with authentication on.
 //! `routes` lists the routes, `client` calls them, and `pair` puts a member into each state.
 
-mod client;
+pub mod client;
 mod pair;
 pub mod routes;
 

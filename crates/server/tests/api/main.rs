@@ -4,6 +4,7 @@
 mod access;
 mod archive;
 mod archive_repair;
+mod audit;
 mod auth;
 mod cluster;
 mod concurrency;

@@ -2,8 +2,8 @@
 
 use quorate_kv::zookeeper::{Effect, Failure, OpResult, Refusal};
 
-use super::Sessions;
 use super::notifications::Batch;
+use super::{Ending, Sessions};
 use crate::connection::Phase;
 use crate::wire::{Body, response};
 use crate::{CloseReason, ConnectionId};
@@ -71,6 +71,7 @@ impl Sessions {
         connection.liveness.as_mut().expect("it was proposed").heard(now);
         let timeout_ms = connection.timeout_ms;
         self.attached.insert(session, id);
+        self.summarize(id, None, Ending::Done(None));
         self.write_output(id, 1, |output| {
             response::handshake(
                 output.tail(),
@@ -91,6 +92,11 @@ impl Sessions {
         };
         let has_read_only_flag = attaching.has_read_only_flag;
         connection.liveness = None;
+        let why = match refusal {
+            Refusal::Expired => "the session has expired, or its password is wrong",
+            _ => "the member cannot serve the session",
+        };
+        self.summarize(id, None, Ending::Refused(why));
         let reason = match refusal {
             Refusal::Expired => {
                 self.write_output(id, 1, |output| {
@@ -116,6 +122,7 @@ impl Sessions {
         let request = self
             .pop_request(id, zxid, now)
             .expect("a proposed request stays queued");
+        self.summarize_write(id, &request.body, zxid, result);
         let Body::Write(_, shape) = &request.body else {
             unreachable!("a batch holds the first requests of the queue")
         };
@@ -134,8 +141,9 @@ impl Sessions {
             return self.abort(id, CloseReason::SessionExpired);
         }
         // The client has given up the session, so it relies on no renewal.
-        connection.liveness = None;
+        (connection.liveness, connection.proposed) = (None, 0);
         let request = self.pop_request(id, zxid, now).expect("it is queued");
+        self.summarize(id, Some(&request.body), Ending::Done(Some(zxid)));
         self.write_output(id, 1, |output| {
             response::reply(output.tail(), request.xid, zxid, |_| ())
         });

@@ -1,11 +1,13 @@
 //! Decides what a connection does next, and takes the results. A connection has one job at a time, for the
 //! requests at the front of its queue.
 
-use bytes::Bytes;
-use quorate_kv::zookeeper::{Batch, Command, Writer};
+use std::sync::atomic::Ordering::SeqCst;
 
-use super::Sessions;
+use bytes::Bytes;
+use quorate_kv::zookeeper::{Batch, Command, ErrorCode, Writer};
+
 use super::local::needs_identity;
+use super::{Ending, Sessions};
 use crate::connection::{Connection, Phase};
 use crate::jute::put_string;
 use crate::liveness::Liveness;
@@ -120,15 +122,17 @@ impl Sessions {
             output,
             watches,
             long,
+            denied,
             ..
         } = reads;
         self.serving(id)?.is_busy = long.is_some();
         self.serving(id)?.restored = restored;
-        for _ in 0..answered {
-            self.pop_request(id, zxid, now);
+        for at in 0..answered {
+            self.answered_read(id, zxid, denied.contains(&at), now);
         }
         self.write_output(id, answered, |queue| queue.append(output));
-        if long.is_some() {
+        if let Some(long) = &long {
+            self.serving(id)?.long_read_denied = Some(long.is_denied.clone());
             self.serving(id)?.zxid = zxid;
             self.write_output(id, 0, |queue| queue.reserve_reply());
         }
@@ -145,8 +149,24 @@ impl Sessions {
         };
         connection.is_busy = false;
         let zxid = connection.zxid;
-        self.pop_request(id, zxid, now);
+        let is_denied = connection
+            .long_read_denied
+            .take()
+            .is_some_and(|it| it.load(SeqCst));
+        self.answered_read(id, zxid, is_denied, now);
         self.write_output(id, 1, |queue| queue.fill_reply(reply));
+    }
+
+    /// As in the other protocols, a missing node is a result. A `multiRead` counts as denied if one of its reads is.
+    fn answered_read(&mut self, id: ConnectionId, zxid: i64, is_denied: bool, now: u64) {
+        if let Some(request) = self.pop_request(id, zxid, now) {
+            let ending = if is_denied {
+                Ending::Denied(ErrorCode::NoAuth)
+            } else {
+                Ending::Done(Some(zxid))
+            };
+            self.summarize(id, Some(&request.body), ending);
+        }
     }
 
     /// Ends a [`Job::Read`] or [`Job::Sync`] without a result. It is repeated, so the driver should pause first.
@@ -166,6 +186,7 @@ impl Sessions {
         let request = self
             .pop_request(id, zxid, now)
             .expect("a request stays queued during its job");
+        self.summarize(id, Some(&request.body), Ending::Done(Some(zxid)));
         let Body::Sync(path) = request.body else {
             unreachable!("the job was for a sync")
         };

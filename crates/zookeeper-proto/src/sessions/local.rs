@@ -3,7 +3,7 @@
 use bytes::BufMut;
 use quorate_kv::zookeeper::{ErrorCode, Id};
 
-use super::Sessions;
+use super::{Ending, Sessions};
 use crate::jute::put_string;
 use crate::wire::{Body, Local, response};
 use crate::{CloseReason, ConnectionId};
@@ -29,6 +29,11 @@ impl Sessions {
         let request = self
             .pop_request(id, zxid, now)
             .expect("the caller saw the request");
+        self.summarize(
+            id,
+            Some(&request.body),
+            Ending::of(ErrorCode::SessionClosedRequireAuth),
+        );
         self.write_output(id, 1, |output| {
             response::error(
                 output.tail(),
@@ -46,11 +51,19 @@ impl Sessions {
         let request = self
             .pop_request(id, zxid, now)
             .expect("the caller saw the request");
-        let (xid, Body::Local(local)) = (request.xid, request.body) else {
+        let (xid, Body::Local(local)) = (request.xid, &request.body) else {
             unreachable!("the caller saw a local request")
         };
         let mut body = Vec::new();
+        let identities = self.connections[&id].identities.0.len();
         let result = self.execute_local(id, local, &mut body, now);
+        // The first step of SASL only returns a challenge.
+        let is_challenge =
+            matches!(local, Local::Sasl(_)) && self.connections[&id].identities.0.len() == identities;
+        if result.is_err() || !is_challenge {
+            let ending = result.map_or_else(|(code, _)| Ending::of(code), |()| Ending::Done(None));
+            self.summarize(id, Some(&request.body), ending);
+        }
         if self.serving(id).is_none() {
             return;
         }
@@ -67,7 +80,7 @@ impl Sessions {
     fn execute_local(
         &mut self,
         id: ConnectionId,
-        local: Local,
+        local: &Local,
         body: &mut Vec<u8>,
         now: u64,
     ) -> Result<(), Refusal> {
@@ -79,13 +92,14 @@ impl Sessions {
                 .ok_or((ErrorCode::AuthFailed, Some(CloseReason::AuthFailed)))
         };
         let found = |has_watch: bool| has_watch.then_some(()).ok_or((ErrorCode::NoWatcher, None));
-        match local {
+        match *local {
             Local::Ping => {}
-            Local::Auth { scheme, secret } => {
-                authenticated(connection.identities.authenticate(&scheme, &secret, credentials))?
-            }
-            Local::Sasl(token) => {
-                let step = connection.sasl.step(&token, &credentials.sasl_users);
+            Local::Auth {
+                ref scheme,
+                ref secret,
+            } => authenticated(connection.identities.authenticate(scheme, secret, credentials))?,
+            Local::Sasl(ref token) => {
+                let step = connection.sasl.step(token, &credentials.sasl_users);
                 let (token, user) =
                     step.map_err(|error| (ErrorCode::AuthFailed, Some(CloseReason::Sasl(error))))?;
                 if let Some(user) = user {
@@ -94,13 +108,13 @@ impl Sessions {
                 put_string(body, token.as_bytes());
             }
             Local::WhoAmI => connection.identities.put_description(body),
-            Local::AddWatch(path, kinds) => {
-                self.add_watch(id, &path, kinds, now);
+            Local::AddWatch(ref path, kinds) => {
+                self.add_watch(id, path, kinds, now);
                 // The reply has an error code of its own.
                 body.put_i32(0);
             }
-            Local::CheckWatches(path, kinds) => found(self.watches.contains(id, &path, kinds))?,
-            Local::RemoveWatches(path, kinds) => found(self.watches.remove(id, &path, kinds))?,
+            Local::CheckWatches(ref path, kinds) => found(self.watches.contains(id, path, kinds))?,
+            Local::RemoveWatches(ref path, kinds) => found(self.watches.remove(id, path, kinds))?,
             Local::Refused(code) => return Err((code, None)),
             Local::Unknown(opcode) => {
                 return Err((

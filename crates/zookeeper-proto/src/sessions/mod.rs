@@ -3,6 +3,7 @@
 //!
 //! `now` is always a monotonic time in milliseconds. Calls for a connection that is closed or removed do nothing.
 
+mod audit;
 mod effects;
 mod evictions;
 mod jobs;
@@ -25,6 +26,7 @@ use crate::watches::{Kinds, Watches};
 use crate::wire::{Handshake, Request};
 use crate::{CloseReason, ConnectionId, Credentials, Entropy};
 
+pub use audit::{Audit, Ending, Summary};
 use evictions::Evictions;
 pub use jobs::{Job, Outcome};
 pub use renewals::Renewal;
@@ -53,6 +55,9 @@ pub struct Config {
     pub max_output_bytes: usize,
     /// Whether output may also use the part of `max_watch_bytes` that is free.
     pub output_borrows_watch_memory: bool,
+    /// Which requests the driver takes summaries of.
+    #[doc(hidden)]
+    pub audit: Audit,
 }
 
 impl Default for Config {
@@ -64,6 +69,7 @@ impl Default for Config {
             max_watch_bytes: 64 << 20,
             max_output_bytes: 32 << 20,
             output_borrows_watch_memory: false,
+            audit: Audit::Off,
         }
     }
 }
@@ -218,6 +224,7 @@ impl Sessions {
         if connection.is_serving() {
             self.attached.remove(&connection.writer.session);
         }
+        connection.summarize_proposed(self.config.audit);
         connection.phase = Phase::Closed(reason);
         (connection.requests, connection.request_bytes) = Default::default();
         self.watches.remove_connection(id);

@@ -46,21 +46,12 @@ impl Consul {
     /// Like [`record_failure`](crate::Common::record_failure), for a Consul client.
     pub fn record_consul_failure(&self, caller: &Caller, error: &dyn Display, key: Option<&[u8]>) {
         self.records.activity.add_failure(error, || {
-            let client = Client::new(caller.address, self.verified_user(caller));
+            let client = Client::new(
+                caller.address,
+                self.gate.auth.verified_password_user(&caller.credentials),
+            );
             (client, key.map(|key| foreign::prefix_in(KEY_PREFIX, key)))
         });
-    }
-
-    /// The user in a token of the form `USER:PASSWORD`, if this member has verified the password before.
-    fn verified_user<'a>(&self, caller: &'a Caller) -> Option<&'a str> {
-        let (name, password) = caller.credentials.token.as_deref()?.split_once(':')?;
-        let auth = self.gate.auth.state();
-        let hash = &auth.users().get(name)?.password;
-        self.gate
-            .auth
-            .passwords
-            .is_known(name, password, hash)
-            .then_some(name)
     }
 }
 

@@ -13,7 +13,8 @@ use quorate_kv::reserved::Limit;
 use quorate_kv::{Access, Detail, Requester};
 
 use super::reads::{as_user, read_as, read_consul};
-use super::{Charged, QueryOptions, RESPONSE_COPIES, checks};
+use super::{Charged, QueryOptions, RESPONSE_COPIES, audit, checks};
+use crate::gate::audit::Protocol;
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
 use crate::gate::results::Kept;
@@ -43,9 +44,12 @@ impl Consul {
         query: Query,
         options: QueryOptions,
     ) -> Result<Charged<Listing>, Error> {
+        let audit = audit::catalog_query(self, caller, &query);
         let (rows, query) = ((query.index_row(), false), Arc::new(query));
         let read = move |state: State<'_>, known, limit: &mut Limit| state.catalog(&query, known, limit);
-        self.read_blocking(caller, rows, options, read, |listing| listing.index, |_, _| ())
+        let request = self.read_blocking(caller, rows, options, read, |listing| listing.index, |_, _| ());
+        audit
+            .around_with(request, |line, found| line.revision = Some(found.value.index))
             .await
     }
 
@@ -87,9 +91,16 @@ impl Consul {
         id: Id,
         access: Access,
     ) -> Result<Resolved, Error> {
-        let read = move |state: State<'_>, limit: &mut Limit| state.resolve(&agent, &id, access, limit);
-        let (found, _) = read_consul(self.gate.admit(caller).await?, false, RESPONSE_COPIES, read).await?;
-        Ok(found.value)
+        let audit = self.audit(Protocol::Consul.read("catalog/find"), caller, |line| {
+            audit::id(line, &id)
+        });
+        let request = async move {
+            let read = move |state: State<'_>, limit: &mut Limit| state.resolve(&agent, &id, access, limit);
+            let (found, _) =
+                read_consul(self.gate.admit(caller).await?, false, RESPONSE_COPIES, read).await?;
+            Ok(found.value)
+        };
+        audit.around(request).await
     }
 
     /// Changes the catalog.
@@ -152,9 +163,26 @@ impl Consul {
     async fn change(
         &self,
         caller: &Caller,
-        mut command: Command,
+        command: Command,
         may_move: bool,
     ) -> Result<Result<(), Rejection>, Error> {
+        let mut audit = audit::change(self, caller, &command);
+        let result = self
+            .propose_change(caller, command, may_move)
+            .await
+            .map(|(outcome, revision)| {
+                audit.note(|line| (line.succeeded, line.revision) = (Some(outcome.is_ok()), Some(revision)));
+                outcome
+            });
+        audit.end(result)
+    }
+
+    async fn propose_change(
+        &self,
+        caller: &Caller,
+        mut command: Command,
+        may_move: bool,
+    ) -> Result<(Result<(), Rejection>, i64), Error> {
         let permit = self.gate.admit(caller).await?;
         let is_grpc = |check: &Check| check.definition.probe.as_ref().is_some_and(Probe::is_grpc);
         let (subject, level) = match &command {
@@ -249,19 +277,20 @@ impl Consul {
     }
 }
 
+/// Returns the outcome, and the store's revision afterward.
 pub(super) async fn propose(
     permit: Permit<'_>,
     who: Option<Requester>,
     command: Command,
     extension: Extension,
-) -> Result<Result<(), Rejection>, Error> {
+) -> Result<(Result<(), Rejection>, i64), Error> {
     let entry = Proposal {
         id: RandomState::default().hash_one(0),
         command: Some(command),
     }
     .to_extended_entry(who.as_ref(), extension);
     match permit.propose_detailed(entry, |_, _| ()).await? {
-        (_, Some(Kept::Small(Detail::Catalog(outcome)))) => Ok(outcome),
+        (applied, Some(Kept::Small(Detail::Catalog(outcome)))) => Ok((outcome, applied.revision)),
         _ => Err(Error::mismatched_response()),
     }
 }

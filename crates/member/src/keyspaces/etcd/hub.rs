@@ -22,6 +22,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use crate::Error;
+use crate::gate::audit::Record;
 use crate::gate::auth::WatchOwner;
 use crate::gate::budget::Claim;
 use crate::store::machine::KvMachine;
@@ -79,7 +80,7 @@ pub(crate) enum HubRequest {
         claim: Claim,
         reply: oneshot::Sender<StreamId>,
     },
-    Create(StreamId, WatchRequest, WatchOwner),
+    Create(StreamId, WatchRequest, WatchOwner, Record),
     Cancel(StreamId, i64),
     Progress(StreamId),
     /// The stream has sent its span, or the part before this compacted revision.
@@ -282,8 +283,8 @@ impl HubTask {
                     self.close(id);
                 }
             }
-            HubRequest::Create(stream, request, owner) if self.streams.contains_key(&stream) => {
-                self.create(stream, request, owner)
+            HubRequest::Create(stream, request, owner, audit) if self.streams.contains_key(&stream) => {
+                self.create(stream, request, owner, audit)
             }
             HubRequest::Cancel(stream, id) if self.streams.contains_key(&stream) => {
                 self.hub.cancel(stream, id)
@@ -309,7 +310,7 @@ impl HubTask {
     }
 
     /// Creates a watcher if its owner may read the keys.
-    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner) {
+    fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner, audit: Record) {
         self.check_owners();
         let auth = self.auth.borrow().clone();
         let key = match request.key.is_empty() {
@@ -320,6 +321,7 @@ impl HubTask {
             auth.check_keys(owner.as_ref(), Access::Read, &key, &request.range_end)?;
             Ok(owner)
         });
+        audit.end_with_error(may.as_ref().err().copied().map(Error::from).as_ref());
         match may {
             Ok(owner) => {
                 if let Some(open) = self.streams.get_mut(&stream) {

@@ -14,6 +14,8 @@ use quorate_kv::{
     reserved,
 };
 
+use super::audit as describe;
+use crate::gate::audit::{Protocol, Record};
 use crate::gate::auth::USERS_LEVEL;
 use crate::gate::budget::{Budget, MemoryError, Reservation, UNACCOUNTED_BYTES};
 use crate::gate::permit::{Permit, Rows};
@@ -137,13 +139,21 @@ impl Etcd {
     /// # Errors
     /// See [`Error`]. After [`Error::OutcomeUnknown`] the key may have been written.
     pub async fn put(&self, caller: &Caller, put: PutRequest) -> Result<PutResponse, Error> {
-        let permit = self.gate.admit(caller).await?;
-        put.check()?;
-        permit.check_space().await?;
-        match self.write(&Command::Put(put), permit).await? {
-            Answer::Ready(Response::Put(response), _) => Ok(response),
-            _ => Err(Error::mismatched_response()),
-        }
+        let mut audit = self.audit(Protocol::Etcd.logged("Put"), caller, |line| {
+            line.key("put", &put.key);
+            line.lease(put.lease);
+        });
+        let request = async {
+            let permit = self.gate.admit(caller).await?;
+            put.check()?;
+            permit.check_space().await?;
+            match self.write(&Command::Put(put), permit, &mut audit).await? {
+                Answer::Ready(Response::Put(response), _) => Ok(response),
+                _ => Err(Error::mismatched_response()),
+            }
+        };
+        let result = request.await;
+        audit.end(result)
     }
 
     /// Deletes a range of keys, and returns the whole response in memory.
@@ -174,16 +184,26 @@ impl Etcd {
         caller: &Caller,
         delete: DeleteRangeRequest,
     ) -> Result<Answer<DeleteRangeResponse>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        delete.check()?;
-        if delete.prev_kv && reserved::is_crossed(&delete.key, &delete.range_end) {
-            self.gate.adopt_keyspace_rules().await?;
-        }
-        match self.write(&Command::DeleteRange(delete), permit).await? {
-            Answer::Ready(Response::DeleteRange(response), memory) => Ok(Answer::Ready(response, memory)),
-            Answer::Ready(..) => Err(Error::mismatched_response()),
-            Answer::Large(download) => Ok(Answer::Large(download)),
-        }
+        let mut audit = self.audit(Protocol::Etcd.logged("DeleteRange"), caller, |line| {
+            line.range("delete", &delete.key, &delete.range_end)
+        });
+        let request = async {
+            let permit = self.gate.admit(caller).await?;
+            delete.check()?;
+            if delete.prev_kv && reserved::is_crossed(&delete.key, &delete.range_end) {
+                self.gate.adopt_keyspace_rules().await?;
+            }
+            match self
+                .write(&Command::DeleteRange(delete), permit, &mut audit)
+                .await?
+            {
+                Answer::Ready(Response::DeleteRange(response), memory) => Ok(Answer::Ready(response, memory)),
+                Answer::Ready(..) => Err(Error::mismatched_response()),
+                Answer::Large(download) => Ok(Answer::Large(download)),
+            }
+        };
+        let result = request.await;
+        audit.end(result)
     }
 
     /// Reads a range of keys into memory. The read is linearizable unless `serializable` allows a stale result.
@@ -216,34 +236,42 @@ impl Etcd {
         range: RangeRequest,
         serializable: bool,
     ) -> Result<Answer<RangeResponse>, Error> {
-        self.member.store_status.operations.ranges.fetch_add(1, Relaxed);
-        let permit = self.gate.admit_read(caller, serializable).await?;
-        range.check()?;
-        let ticket = self.begin_request(Kind::Read);
-        // The node's thread must not wait until a client's thread has read from the disk.
-        let on_node = (!permit.store().off_thread).then(|| self.gate.budget.clone());
-        let quick = permit.read(serializable, Rows::InMemory, move |kv, who| {
-            kv.auth()
-                .check_keys(who, Access::Read, &range.key, &range.range_end)?;
-            Ok(match on_node {
-                Some(budget) => look_at_range(&budget, range, |range| kv.quick_range(range))?,
-                None => Looked::View(kv.read_view_for(&range).unwrap_or_else(|| kv.read_view()), range),
-            })
+        let mut audit = self.audit(Protocol::Etcd.read("Range"), caller, |line| {
+            describe::range(line, &range)
         });
-        let mut looked = quick.await?;
-        if let Looked::View(view, range) = looked {
-            looked = look_at_range(&self.gate.budget, range, |range| view.quick_range(range))?;
-        }
-        Ok(match looked {
-            Looked::Found(found, memory, range) => {
-                self.record(&ticket, caller, Served::Range(&range, Some(&found)));
-                Answer::Ready(found, memory)
+        let request = async {
+            self.member.store_status.operations.ranges.fetch_add(1, Relaxed);
+            let permit = self.gate.admit_read(caller, serializable).await?;
+            range.check()?;
+            let ticket = self.begin_request(Kind::Read);
+            // The node's thread must not wait until a client's thread has read from the disk.
+            let on_node = (!permit.store().off_thread).then(|| self.gate.budget.clone());
+            let quick = permit.read(serializable, Rows::InMemory, move |kv, who| {
+                kv.auth()
+                    .check_keys(who, Access::Read, &range.key, &range.range_end)?;
+                Ok(match on_node {
+                    Some(budget) => look_at_range(&budget, range, |range| kv.quick_range(range))?,
+                    None => Looked::View(kv.read_view_for(&range).unwrap_or_else(|| kv.read_view()), range),
+                })
+            });
+            let mut looked = quick.await?;
+            if let Looked::View(view, range) = looked {
+                looked = look_at_range(&self.gate.budget, range, |range| view.quick_range(range))?;
             }
-            Looked::View(_, range) | Looked::TooLarge(range) => {
-                let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
-                Answer::Large(Download::new(self, Source::Range(caller.clone(), range), meter))
-            }
-        })
+            Ok(match looked {
+                Looked::Found(found, memory, range) => {
+                    audit.note(|line| line.revision = Some(found.revision));
+                    self.record(&ticket, caller, Served::Range(&range, Some(&found)));
+                    Answer::Ready(found, memory)
+                }
+                Looked::View(_, range) | Looked::TooLarge(range) => {
+                    let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
+                    Answer::Large(Download::new(self, Source::Range(caller.clone(), range), meter))
+                }
+            })
+        };
+        let result = request.await;
+        audit.end(result)
     }
 
     /// Runs a transaction, and returns the whole response in memory. If it only reads, `serializable` allows a stale
@@ -277,52 +305,69 @@ impl Etcd {
         mut txn: TxnRequest,
         serializable: bool,
     ) -> Result<Answer<TxnResponse>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        txn.check_with(self.max_txn_ops())?;
-        if txn.is_read_only() {
-            // There is nothing to replicate.
-            let ticket = self.begin_request(Kind::Read);
-            let budget = self.gate.budget.clone();
-            let quick = permit.read(serializable, Rows::OnDisk, move |kv, who| {
-                kv.check_txn(who, &txn)?;
-                Ok(Looked::new(
-                    &budget,
-                    kv.quick_txn_read(&txn)?,
-                    read_txn_memory,
-                    txn,
-                ))
-            });
-            return Ok(match quick.await? {
-                Looked::Found(response, memory, txn) => {
-                    self.record(&ticket, caller, Served::ReadTxn(&txn, Some(&response)));
-                    Answer::Ready(response, memory)
-                }
-                Looked::View(_, txn) | Looked::TooLarge(txn) => {
-                    let meter = self.record_streamed(&ticket, caller, Served::ReadTxn(&txn, None));
-                    Answer::Large(Download::new(
-                        self,
-                        Source::Txn(caller.clone(), Arc::new(txn)),
-                        meter,
+        let is_read_only = txn.is_read_only();
+        let mut audit = self.audit(Protocol::Etcd.operation("Txn", is_read_only), caller, |line| {
+            describe::txn(line, &txn)
+        });
+        let request = async {
+            let permit = self.gate.admit(caller).await?;
+            txn.check_with(self.max_txn_ops())?;
+            if is_read_only {
+                // There is nothing to replicate.
+                let ticket = self.begin_request(Kind::Read);
+                let budget = self.gate.budget.clone();
+                let quick = permit.read(serializable, Rows::OnDisk, move |kv, who| {
+                    kv.check_txn(who, &txn)?;
+                    Ok(Looked::new(
+                        &budget,
+                        kv.quick_txn_read(&txn)?,
+                        read_txn_memory,
+                        txn,
                     ))
-                }
-            });
-        }
-        if txn.has_put() {
-            permit.check_space().await?;
-        }
-        if crosses_reserved(&txn) {
-            self.gate.adopt_keyspace_rules().await?;
-        }
-        settle_negative_revisions(permit.store(), &mut txn).await?;
-        match self.write(&Command::Txn(txn), permit).await? {
-            Answer::Ready(Response::Txn(response), memory) => Ok(Answer::Ready(response, memory)),
-            Answer::Ready(..) => Err(Error::mismatched_response()),
-            Answer::Large(download) => Ok(Answer::Large(download)),
-        }
+                });
+                return Ok(match quick.await? {
+                    Looked::Found(response, memory, txn) => {
+                        audit.note(|line| {
+                            (line.revision, line.succeeded) =
+                                (Some(response.revision), Some(response.succeeded))
+                        });
+                        self.record(&ticket, caller, Served::ReadTxn(&txn, Some(&response)));
+                        Answer::Ready(response, memory)
+                    }
+                    Looked::View(_, txn) | Looked::TooLarge(txn) => {
+                        let meter = self.record_streamed(&ticket, caller, Served::ReadTxn(&txn, None));
+                        Answer::Large(Download::new(
+                            self,
+                            Source::Txn(caller.clone(), Arc::new(txn)),
+                            meter,
+                        ))
+                    }
+                });
+            }
+            if txn.has_put() {
+                permit.check_space().await?;
+            }
+            if crosses_reserved(&txn) {
+                self.gate.adopt_keyspace_rules().await?;
+            }
+            settle_negative_revisions(permit.store(), &mut txn).await?;
+            match self.write(&Command::Txn(txn), permit, &mut audit).await? {
+                Answer::Ready(Response::Txn(response), memory) => Ok(Answer::Ready(response, memory)),
+                Answer::Ready(..) => Err(Error::mismatched_response()),
+                Answer::Large(download) => Ok(Answer::Large(download)),
+            }
+        };
+        let result = request.await;
+        audit.end(result)
     }
 
     /// Replicates a command whose response may contain keys.
-    async fn write(&self, command: &Command, permit: Permit<'_>) -> Result<Answer<Response>, Error> {
+    async fn write(
+        &self,
+        command: &Command,
+        permit: Permit<'_>,
+        audit: &mut Record,
+    ) -> Result<Answer<Response>, Error> {
         let caller = permit.caller;
         let ticket = self.begin_request(Kind::Write);
         self.gate.pace_write().await;
@@ -335,7 +380,9 @@ impl Etcd {
             }
         }
         if max_keys <= 1 {
-            let Applied { revision, response } = permit.propose(command).await?;
+            let applied = permit.propose(command).await?;
+            audit.note(|line| describe::applied(line, &applied));
+            let Applied { revision, response } = applied;
             if has_deleted(&response) {
                 self.records.journal.note_client(revision, caller.address);
             }
@@ -349,12 +396,14 @@ impl Etcd {
                 journal.note_client(applied.revision, client);
             }
         };
-        match permit.propose_detailed(encoded, note_client).await? {
-            (applied, None) => {
+        let (applied, detail) = permit.propose_detailed(encoded, note_client).await?;
+        audit.note(|line| describe::applied(line, &applied));
+        match detail {
+            None => {
                 self.record(&ticket, caller, Served::Write(command, Some(&applied.response)));
                 Ok(Answer::Ready(applied.response, memory))
             }
-            (_, Some(Kept::Written(written @ Some(_)))) => {
+            Some(Kept::Written(written @ Some(_))) => {
                 let meter = self.record_streamed(&ticket, caller, Served::Write(command, None));
                 Ok(Answer::Large(Download::new(
                     self,
@@ -362,8 +411,8 @@ impl Etcd {
                     meter,
                 )))
             }
-            (_, Some(Kept::Written(None))) => Err(self.gate.budget.refuse(MemoryError::Applied).into()),
-            (_, Some(Kept::Small(_))) => Err(Error::mismatched_response()),
+            Some(Kept::Written(None)) => Err(self.gate.budget.refuse(MemoryError::Applied).into()),
+            Some(Kept::Small(_)) => Err(Error::mismatched_response()),
         }
     }
 
@@ -373,13 +422,21 @@ impl Etcd {
     /// # Errors
     /// As for [`put`](Etcd::put).
     pub async fn compact(&self, caller: &Caller, revision: i64, physical: bool) -> Result<i64, Error> {
-        let permit = self.gate.admit_root(caller).await?;
-        self.gate.adopt_keyspace_rules().await?;
-        let applied = permit.propose(&Command::Compact { revision, physical }).await?;
-        if physical {
-            physically_compacted(permit.store(), revision).await?;
-        }
-        Ok(applied.revision)
+        let mut audit = self.audit(Protocol::Etcd.logged("Compact"), caller, |line| {
+            line.value("to_revision", revision)
+        });
+        let request = async {
+            let permit = self.gate.admit_root(caller).await?;
+            self.gate.adopt_keyspace_rules().await?;
+            let applied = permit.propose(&Command::Compact { revision, physical }).await?;
+            audit.note(|line| line.revision = Some(applied.revision));
+            if physical {
+                physically_compacted(permit.store(), revision).await?;
+            }
+            Ok(applied.revision)
+        };
+        let result = request.await;
+        audit.end(result)
     }
 
     /// Members of version 0.1.0 apply no larger transactions than those of etcd's default.

@@ -11,6 +11,7 @@ use quorate_kv::lease::granted_ttl;
 use quorate_kv::{Access, AuthError, Command, Response, reserved};
 
 use crate::gate::Gate;
+use crate::gate::audit::Protocol;
 use crate::gate::budget::UNACCOUNTED_BYTES;
 use crate::gate::permit::{Permit, Rows};
 use crate::gate::workers::Work;
@@ -28,30 +29,41 @@ impl Etcd {
     /// # Errors
     /// See [`Error`].
     pub async fn grant_lease(&self, caller: &Caller, id: i64, ttl: i64) -> Result<Reply<(i64, i64)>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        permit.check_user().await?;
-        permit.check_space().await?;
-        let ttl = granted_ttl(ttl, min_ttl(self.member.config.election))?;
-        let ticket = self.begin_request(Kind::Write);
-        loop {
-            let command = Command::grant(if id == 0 { random_id()? } else { id }, ttl);
-            let applied = match permit.propose(&command).await {
-                // The random ID is in use.
-                Err(Error::Store(quorate_kv::Error::LeaseExists)) if id == 0 => continue,
-                other => other?,
-            };
-            let Response::LeaseGrant { id, ttl } = applied.response else {
-                return Err(Error::mismatched_response());
-            };
-            self.record(&ticket, caller, Served::Write(&command, None));
-            self.records
-                .lease_owners
-                .record(&Arc::new(self.client(caller)), [id]);
-            return Ok(Reply {
-                revision: applied.revision,
-                value: (id, ttl),
-            });
-        }
+        let audit = self.audit(Protocol::Etcd.logged("LeaseGrant"), caller, |line| {
+            line.value("ttl", ttl)
+        });
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            permit.check_user().await?;
+            permit.check_space().await?;
+            let ttl = granted_ttl(ttl, min_ttl(self.member.config.election))?;
+            let ticket = self.begin_request(Kind::Write);
+            loop {
+                let command = Command::grant(if id == 0 { random_id()? } else { id }, ttl);
+                let applied = match permit.propose(&command).await {
+                    // The random ID is in use.
+                    Err(Error::Store(quorate_kv::Error::LeaseExists)) if id == 0 => continue,
+                    other => other?,
+                };
+                let Response::LeaseGrant { id, ttl } = applied.response else {
+                    return Err(Error::mismatched_response());
+                };
+                self.record(&ticket, caller, Served::Write(&command, None));
+                self.records
+                    .lease_owners
+                    .record(&Arc::new(self.client(caller)), [id]);
+                return Ok(Reply {
+                    revision: applied.revision,
+                    value: (id, ttl),
+                });
+            }
+        };
+        audit
+            .around_with(request, |line, granted: &Reply<(i64, i64)>| {
+                line.lease(granted.value.0);
+                line.revision = Some(granted.revision);
+            })
+            .await
     }
 
     /// Revokes a lease and deletes its keys. Returns the store's revision.
@@ -59,24 +71,32 @@ impl Etcd {
     /// # Errors
     /// See [`Error`].
     pub async fn revoke_lease(&self, caller: &Caller, id: i64) -> Result<i64, Error> {
-        let permit = self.gate.admit(caller).await?;
-        permit.check_user().await?;
-        let command = Command::LeaseRevoke { id, expiry: None };
-        let ticket = self.begin_request(Kind::Write);
-        let before = self.revision();
-        let revision = permit.propose(&command).await?.revision;
-        // A lease without keys makes no revision, so this may be that of another command.
-        if revision > before
-            && self
-                .records
-                .journal
-                .deletion(revision)
-                .is_some_and(|note| note.is_revocation_of(id))
-        {
-            self.records.journal.note_client(revision, caller.address);
-        }
-        self.record(&ticket, caller, Served::Write(&command, None));
-        Ok(revision)
+        let audit = self.audit(Protocol::Etcd.logged("LeaseRevoke"), caller, |line| {
+            line.lease(id)
+        });
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            permit.check_user().await?;
+            let command = Command::LeaseRevoke { id, expiry: None };
+            let ticket = self.begin_request(Kind::Write);
+            let before = self.revision();
+            let revision = permit.propose(&command).await?.revision;
+            // A lease without keys makes no revision, so this may be that of another command.
+            if revision > before
+                && self
+                    .records
+                    .journal
+                    .deletion(revision)
+                    .is_some_and(|note| note.is_revocation_of(id))
+            {
+                self.records.journal.note_client(revision, caller.address);
+            }
+            self.record(&ticket, caller, Served::Write(&command, None));
+            Ok(revision)
+        };
+        audit
+            .around_with(request, |line, revision| line.revision = Some(*revision))
+            .await
     }
 
     /// The remaining time of a lease, with its keys if `keys` is set. `None` if there is no such lease.
@@ -117,31 +137,37 @@ impl Etcd {
         id: i64,
         keys: bool,
     ) -> Result<Option<(Remaining, Option<Box<Download>>)>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        permit.check_user().await?;
-        if self.is_reserved_lease(id) {
-            return Ok(None);
-        }
-        let remaining = match leases::time_to_live(permit.store(), id).await? {
-            Some(remaining) if keys => remaining,
-            remaining => return Ok(remaining.map(|remaining| (remaining, None))),
-        };
-        // This member lists the keys itself: they may not fit into a response of the leader.
-        permit.store().sync().await?;
-        let found = permit.read(true, Rows::OnDisk, move |kv, who| {
-            kv.check_lease_keys(who, Access::Read, id)?;
-            let (page, next) = kv.read_view().leased_keys((id, Bytes::new()), FEW_KEYS)?;
-            let own = page.into_iter().chain(next).filter(|(lease, _)| *lease == id);
-            let mut keys = Vec::from_iter(own.map(|(_, key)| key));
-            let is_complete =
-                keys.len() <= FEW_KEYS && keys.iter().map(Bytes::len).sum::<usize>() <= UNACCOUNTED_BYTES;
-            keys.truncate(if is_complete { FEW_KEYS } else { 1 });
-            Ok(kv.lease(id)?.map(|_| (keys, is_complete)))
+        let audit = self.audit(Protocol::Etcd.read("LeaseTimeToLive"), caller, |line| {
+            line.lease(id)
         });
-        Ok(found.await?.map(|(mut keys, is_complete)| {
-            let download = (!is_complete).then(|| Download::of_lease(self, caller, id, keys.remove(0)));
-            (Remaining { keys, ..remaining }, download)
-        }))
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            permit.check_user().await?;
+            if self.is_reserved_lease(id) {
+                return Ok(None);
+            }
+            let remaining = match leases::time_to_live(permit.store(), id).await? {
+                Some(remaining) if keys => remaining,
+                remaining => return Ok(remaining.map(|remaining| (remaining, None))),
+            };
+            // This member lists the keys itself: they may not fit into a response of the leader.
+            permit.store().sync().await?;
+            let found = permit.read(true, Rows::OnDisk, move |kv, who| {
+                kv.check_lease_keys(who, Access::Read, id)?;
+                let (page, next) = kv.read_view().leased_keys((id, Bytes::new()), FEW_KEYS)?;
+                let own = page.into_iter().chain(next).filter(|(lease, _)| *lease == id);
+                let mut keys = Vec::from_iter(own.map(|(_, key)| key));
+                let is_complete =
+                    keys.len() <= FEW_KEYS && keys.iter().map(Bytes::len).sum::<usize>() <= UNACCOUNTED_BYTES;
+                keys.truncate(if is_complete { FEW_KEYS } else { 1 });
+                Ok(kv.lease(id)?.map(|_| (keys, is_complete)))
+            });
+            Ok(found.await?.map(|(mut keys, is_complete)| {
+                let download = (!is_complete).then(|| Download::of_lease(self, caller, id, keys.remove(0)));
+                (Remaining { keys, ..remaining }, download)
+            }))
+        };
+        audit.around(request).await
     }
 
     /// The IDs of all leases.
@@ -149,15 +175,19 @@ impl Etcd {
     /// # Errors
     /// As in etcd, a user who may not read some key of a lease sees no leases at all.
     pub async fn list_leases(&self, caller: &Caller) -> Result<Vec<i64>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        let who = permit
-            .read(false, Rows::InMemory, |_, who| Ok(who.cloned()))
-            .await?;
-        let listed = permit
-            .read_view(Work::Whole, move |view| view.leases_for(who.as_ref()))
-            .await?;
-        let ids = listed.into_iter().map(|lease| lease.id);
-        Ok(ids.filter(|id| !self.is_reserved_lease(*id)).collect())
+        let audit = self.audit(Protocol::Etcd.read("LeaseLeases"), caller, |_| ());
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            let who = permit
+                .read(false, Rows::InMemory, |_, who| Ok(who.cloned()))
+                .await?;
+            let listed = permit
+                .read_view(Work::Whole, move |view| view.leases_for(who.as_ref()))
+                .await?;
+            let ids = listed.into_iter().map(|lease| lease.id);
+            Ok(ids.filter(|id| !self.is_reserved_lease(*id)).collect())
+        };
+        audit.around(request).await
     }
 
     /// Whether this lease belongs to a session of another protocol. etcd clients neither see nor renew it.
@@ -212,6 +242,24 @@ impl LeaseRenewer {
     /// # Errors
     /// See [`Error`]. A renewal is always safe to retry.
     pub async fn renew(&self, ids: &[i64]) -> Result<Renewed, Error> {
+        let renewed = self.renew_permitted(ids).await;
+        // Renewals change no key, so one that is canceled needs no line.
+        let (permitted, error) = match &renewed {
+            Ok(renewed) => (renewed.ttls.len(), renewed.refusal.as_ref()),
+            Err(error) => (0, Some(error)),
+        };
+        for (at, id) in ids.iter().enumerate().take(permitted + 1) {
+            let audit = self
+                .gate
+                .audit(Protocol::Etcd.read("LeaseKeepAlive"), &self.caller, |line| {
+                    line.lease(*id)
+                });
+            audit.end_with_error(error.filter(|_| at == permitted));
+        }
+        renewed
+    }
+
+    async fn renew_permitted(&self, ids: &[i64]) -> Result<Renewed, Error> {
         let permit = self.gate.admit_local(&self.caller).await?;
         let reserved = ids.iter().position(|id| self.etcd.is_reserved_lease(*id));
         let refused = self

@@ -19,6 +19,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
 use super::hub::queue::{self, queue};
 use super::hub::{HubRequest, Outlet, Signal};
+use crate::gate::audit::Protocol;
 use crate::limits::Limits;
 use crate::records::activity::{Activity, Client};
 use crate::{Caller, Error, Etcd};
@@ -245,13 +246,22 @@ impl WatchControl {
     /// `has_caught_up`, which begins as false.
     #[doc(hidden)]
     pub async fn create_in_batch(&self, request: WatchRequest, has_caught_up: &mut bool) {
+        let audit = self
+            .etcd
+            .audit(Protocol::Etcd.read("Watch"), &self.caller, |line| {
+                line.range("watch", &request.key, &request.range_end);
+                if request.start_revision > 0 {
+                    line.value("at_revision", request.start_revision);
+                }
+            });
         if request.start_revision == 0 && !*has_caught_up {
             // Boxed, because the task of an idle stream would keep the space.
             Box::pin(start::wait(&self.etcd.gate)).await;
             *has_caught_up = true;
         }
         let owner = self.etcd.gate.watch_owner(&self.caller.credentials).await;
-        self.send(HubRequest::Create(self.id, request, owner)).await;
+        self.send(HubRequest::Create(self.id, request, owner, audit))
+            .await;
     }
 
     /// Cancels a watcher.

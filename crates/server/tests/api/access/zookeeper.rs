@@ -104,7 +104,7 @@ impl Write {
     }
 }
 
-fn multi(opcode: i32, operations: impl IntoIterator<Item = Record>) -> Record {
+pub fn multi(opcode: i32, operations: impl IntoIterator<Item = Record>) -> Record {
     let add = |multi: Record, op: Record| multi.raw(&op.0[..4]).boolean(false).int(-1).raw(&op.0[4..]);
     operations
         .into_iter()

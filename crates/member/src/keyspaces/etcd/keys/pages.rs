@@ -5,9 +5,11 @@ use std::sync::Arc;
 use quorate_kv::{Access, RangeRequest, RangeResponse, SortOrder, SortTarget};
 use tokio::sync::mpsc;
 
+use crate::gate::audit::Protocol;
 use crate::gate::budget::Lane;
 use crate::gate::permit::{Permit, Rows};
 use crate::gate::workers::Work;
+use crate::keyspaces::etcd::audit as describe;
 use crate::records::activity::{Kind, Meter, Served};
 use crate::{Caller, Error, Etcd, UnpageableRange};
 
@@ -31,40 +33,46 @@ impl Etcd {
         range: RangeRequest,
         serializable: bool,
     ) -> Result<mpsc::Receiver<Result<Page, Error>>, Error> {
-        let permit = self.gate.admit(caller).await?;
-        range.check()?;
-        check_pageable(&range)?;
-        let ticket = self.begin_request(Kind::Read);
-        let memory = self
-            .gate
-            .budget
-            .responses
-            .reserve(Lane::Large, self.stream_bytes());
-        let memory = self.member.unless_stopping(memory).await?;
-        let opened = permit.read(serializable, Rows::InMemory, move |kv, who| {
-            kv.auth()
-                .check_keys(who, Access::Read, &range.key, &range.range_end)?;
-            kv.check_revision(range.revision)?;
-            Ok((kv.revision(), range))
+        let audit = self.audit(Protocol::Etcd.read("RangeStream"), caller, |line| {
+            describe::range(line, &range)
         });
-        let (now, mut range) = opened.await?;
-        if range.revision <= 0 {
-            range.revision = now;
-        }
-        let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
-        let (out, pages) = mpsc::channel(1);
-        let (gate, caller) = (self.gate.clone(), caller.clone());
-        quorate_env::spawn(async move {
-            let streamed =
-                async { stream_range(gate.admit_local(&caller).await?, range, now, &out, &meter).await };
-            if let Err(error) = streamed.await {
-                // This fails only if the receiver is gone.
-                let _ = out.send(Err(error)).await;
+        let request = async move {
+            let permit = self.gate.admit(caller).await?;
+            range.check()?;
+            check_pageable(&range)?;
+            let ticket = self.begin_request(Kind::Read);
+            let memory = self
+                .gate
+                .budget
+                .responses
+                .reserve(Lane::Large, self.stream_bytes());
+            let memory = self.member.unless_stopping(memory).await?;
+            let opened = permit.read(serializable, Rows::InMemory, move |kv, who| {
+                kv.auth()
+                    .check_keys(who, Access::Read, &range.key, &range.range_end)?;
+                kv.check_revision(range.revision)?;
+                Ok((kv.revision(), range))
+            });
+            let (now, mut range) = opened.await?;
+            if range.revision <= 0 {
+                range.revision = now;
             }
-            // The last page is accounted until the receiver has taken it.
-            drop((out.reserve().await, memory));
-        });
-        Ok(pages)
+            let meter = self.record_streamed(&ticket, caller, Served::Range(&range, None));
+            let (out, pages) = mpsc::channel(1);
+            let (gate, caller) = (self.gate.clone(), caller.clone());
+            quorate_env::spawn(async move {
+                let streamed =
+                    async { stream_range(gate.admit_local(&caller).await?, range, now, &out, &meter).await };
+                if let Err(error) = streamed.await {
+                    // This fails only if the receiver is gone.
+                    let _ = out.send(Err(error)).await;
+                }
+                // The last page is accounted until the receiver has taken it.
+                drop((out.reserve().await, memory));
+            });
+            Ok(pages)
+        };
+        audit.around(request).await
     }
 }
 

@@ -1,0 +1,222 @@
+//! Keeps a summary of each request for the audit log, until the driver takes it. Requests only pass through here if
+//! [`Config::audit`](super::Config::audit) asks for it.
+
+use bytes::Bytes;
+use quorate_kv::zookeeper::{ErrorCode, Failure, Op, OpResult};
+
+use super::Sessions;
+use crate::ConnectionId;
+use crate::connection::{Connection, Phase};
+use crate::identities::Identities;
+use crate::wire::{Body, Local, Read, Shape};
+
+/// Which requests are summarized.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Audit {
+    #[default]
+    Off,
+    /// Sessions, logins, writes, and any request that is denied.
+    Changes,
+    All,
+}
+
+/// How a request has ended.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub enum Ending {
+    /// With the zxid that it has read or written.
+    Done(Option<i64>),
+    Denied(ErrorCode),
+    Failed(ErrorCode),
+    /// A handshake was refused.
+    Refused(&'static str),
+    /// The connection has closed while the request was in the log.
+    Unknown,
+}
+
+/// A request, without its data or secrets.
+#[derive(Debug)]
+#[doc(hidden)]
+pub struct Summary {
+    /// ZooKeeper's name for it.
+    pub operation: &'static str,
+    pub is_read: bool,
+    /// Each path, with what the request does there.
+    pub paths: Vec<(&'static str, Bytes)>,
+    pub ending: Ending,
+    identities: Identities,
+}
+
+impl Summary {
+    /// The client's identities other than its address, if it has any.
+    pub fn user(&self) -> Option<String> {
+        self.identities.user()
+    }
+}
+
+impl Ending {
+    pub(super) fn of(code: ErrorCode) -> Ending {
+        match code {
+            ErrorCode::NoAuth | ErrorCode::AuthFailed | ErrorCode::SessionClosedRequireAuth => {
+                Ending::Denied(code)
+            }
+            _ => Ending::Failed(code),
+        }
+    }
+}
+
+impl Sessions {
+    /// The summaries since the last call.
+    #[doc(hidden)]
+    pub fn take_summaries(&mut self, id: ConnectionId) -> Vec<Summary> {
+        let connection = self.connections.get_mut(&id);
+        connection.map_or_else(Vec::new, |connection| std::mem::take(&mut connection.summaries))
+    }
+
+    /// Summarizes a request, or a handshake if there is no `body`.
+    #[inline]
+    pub(super) fn summarize(
+        &mut self,
+        id: ConnectionId,
+        body: Option<&Body>,
+        ending: Ending,
+    ) -> Option<&mut Summary> {
+        if self.config.audit == Audit::Off {
+            return None;
+        }
+        let connection = self.connections.get_mut(&id)?;
+        let summary = summary(connection, self.config.audit, body, ending)?;
+        connection.summaries.push(summary);
+        connection.summaries.last_mut()
+    }
+
+    pub(super) fn summarize_write(
+        &mut self,
+        id: ConnectionId,
+        body: &Body,
+        zxid: i64,
+        result: &Result<Vec<OpResult>, Failure>,
+    ) {
+        let ending = result
+            .as_ref()
+            .map_or_else(|failure| Ending::of(failure.code), |_| Ending::Done(Some(zxid)));
+        if let (Some(summary), Ok(results)) = (self.summarize(id, Some(body), ending), result) {
+            // The name of a sequential node is known only now.
+            for ((_, path), result) in summary.paths.iter_mut().zip(results) {
+                if let OpResult::Created(created, _) = result {
+                    path.clone_from(created);
+                }
+            }
+        }
+    }
+}
+
+impl Connection {
+    /// Summarizes what a closing connection has proposed. It may still be applied, but nobody will see the result.
+    pub(super) fn summarize_proposed(&mut self, audit: Audit) {
+        if audit == Audit::Off {
+            return;
+        }
+        let is_attaching = matches!(self.phase, Phase::Attaching(_)) && self.liveness.is_some();
+        let requests = self.requests.iter().take(self.proposed);
+        let bodies = requests
+            .map(|queued| Some(&queued.request.body))
+            .chain(is_attaching.then_some(None));
+        let summaries = Vec::from_iter(bodies.filter_map(|body| summary(self, audit, body, Ending::Unknown)));
+        self.summaries.extend(summaries);
+    }
+}
+
+fn summary(connection: &Connection, audit: Audit, body: Option<&Body>, ending: Ending) -> Option<Summary> {
+    let is_denied = matches!(ending, Ending::Denied(_));
+    let is_read = match body {
+        Some(Body::Local(Local::Ping)) if !is_denied => return None,
+        None | Some(Body::Write(..) | Body::Close | Body::Local(Local::Auth { .. } | Local::Sasl(_))) => {
+            false
+        }
+        Some(Body::Read(_) | Body::Sync(_) | Body::Local(_)) => true,
+    };
+    if is_read && !is_denied && audit != Audit::All {
+        return None;
+    }
+    let mut paths = Vec::new();
+    Some(Summary {
+        operation: body.map_or("connect", |body| describe(body, &mut paths)),
+        is_read,
+        paths,
+        ending,
+        identities: connection.identities.clone(),
+    })
+}
+
+type Paths = Vec<(&'static str, Bytes)>;
+
+/// Returns the name of a request, and adds its paths.
+fn describe(body: &Body, paths: &mut Paths) -> &'static str {
+    let mut one = |name, action, path: &Bytes| {
+        paths.push((action, path.clone()));
+        name
+    };
+    match body {
+        Body::Write(ops, shape) => {
+            paths.extend(ops.iter().map(describe_write));
+            match (shape, &paths[..]) {
+                (Shape::Single(_), [(name, _)]) => name,
+                _ => "multi",
+            }
+        }
+        Body::Read(read) => describe_read(read, paths),
+        Body::Sync(path) => one("sync", "sync", path),
+        Body::Close => "closeSession",
+        Body::Local(Local::AddWatch(path, _)) => one("addWatch", "watch", path),
+        Body::Local(Local::CheckWatches(path, _)) => one("checkWatches", "check", path),
+        Body::Local(Local::RemoveWatches(path, _)) => one("removeWatches", "unwatch", path),
+        Body::Local(Local::Ping) => "ping",
+        Body::Local(Local::Auth { .. }) => "auth",
+        Body::Local(Local::Sasl(_)) => "sasl",
+        Body::Local(Local::WhoAmI) => "whoAmI",
+        Body::Local(Local::Refused(_) | Local::Unknown(_)) => "invalid",
+    }
+}
+
+fn describe_write(op: &Op) -> (&'static str, Bytes) {
+    match op {
+        Op::Create { path, .. } => ("create", path.clone()),
+        Op::Delete { path, .. } => ("delete", path.clone()),
+        Op::SetData { path, .. } => ("setData", path.clone()),
+        Op::SetAcl { path, .. } => ("setACL", path.clone()),
+        Op::Check { path, .. } => ("check", path.clone()),
+        Op::Invalid(_) => ("invalid", Bytes::new()),
+    }
+}
+
+fn describe_read(read: &Read, paths: &mut Paths) -> &'static str {
+    let (name, path, is_watch) = match read {
+        Read::Exists { path, watch } => ("exists", path, *watch),
+        Read::Data { path, watch } => ("getData", path, *watch),
+        Read::Children { path, watch, .. } => ("getChildren", path, *watch),
+        Read::Acl(path) => ("getACL", path, false),
+        Read::Descendants(path) => ("getAllChildrenNumber", path, false),
+        Read::Ephemerals(path) => ("getEphemerals", path, false),
+        Read::Multi(reads) => {
+            for read in reads {
+                describe_read(read, paths);
+            }
+            return "multiRead";
+        }
+        Read::SetWatches(set) => {
+            let lists = [
+                &set.data,
+                &set.exists,
+                &set.children,
+                &set.persistent,
+                &set.recursive,
+            ];
+            paths.extend(lists.into_iter().flatten().map(|path| ("watch", path.clone())));
+            return "setWatches";
+        }
+    };
+    paths.push((if is_watch { "watch" } else { "read" }, path.clone()));
+    name
+}
