@@ -360,3 +360,12 @@ groups:
         annotations:
           summary: The leader cannot reach services that another member reaches.
           description: "Check the routes and the firewall of {{ $labels.instance }}."
+
+      - alert: QuorateAuditLogIncomplete
+        expr: >
+          increase(quorate_audit_dropped_lines_total{job=~".*quorate.*"}[15m]) > 0
+          or quorate_audit_stalled_seconds{job=~".*quorate.*"} >= 10
+        labels: {severity: warning}
+        annotations:
+          summary: The audit log is blocked or has dropped lines.
+          description: "Check the disk or the reader of the audit log of {{ $labels.instance }}."

@@ -677,3 +677,23 @@ tests:
               summary: The leader cannot reach services that another member reaches.
               description: "Check the routes and the firewall of n1."
       - {alertname: QuorateServiceChecksDelegated, eval_time: 30m}
+
+  - interval: 1m
+    name: one member's audit log drops lines once, and another's is blocked for a while
+    input_series:
+      - {series: 'quorate_audit_dropped_lines_total{job="quorate", instance="n1"}', values: "0x4 7x30"}
+      - {series: 'quorate_audit_stalled_seconds{job="quorate", instance="n2"}', values: "9x4 60x5 0x25"}
+    alert_rule_test:
+      - {alertname: QuorateAuditLogIncomplete, eval_time: 4m}
+      - alertname: QuorateAuditLogIncomplete
+        eval_time: 6m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, instance: n1}
+            exp_annotations:
+              summary: The audit log is blocked or has dropped lines.
+              description: "Check the disk or the reader of the audit log of n1."
+          - exp_labels: {severity: warning, job: quorate, instance: n2}
+            exp_annotations:
+              summary: The audit log is blocked or has dropped lines.
+              description: "Check the disk or the reader of the audit log of n2."
+      - {alertname: QuorateAuditLogIncomplete, eval_time: 25m}
