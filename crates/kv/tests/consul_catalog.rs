@@ -5,7 +5,7 @@ use quorate_base::{LogId, StateMachine};
 use quorate_kv::consul::catalog::*;
 use quorate_kv::keyspace::{self, Keyspace};
 use quorate_kv::reserved::Limit;
-use quorate_kv::{Kv, Options, RangeRequest};
+use quorate_kv::{Access, Kv, Options, RangeRequest};
 use quorate_testkit::disk::MemDisk;
 
 const TERM: u64 = 2;
@@ -20,11 +20,15 @@ fn next(kv: &Kv) -> LogId {
 }
 
 fn entry(command: Command) -> bytes::Bytes {
-    Proposal {
-        id: 1,
-        command: Some(command),
-    }
-    .to_entry(None)
+    entry_at(FEATURE_LEVEL, command)
+}
+
+/// An entry with the rules of a feature level.
+fn entry_at(level: u32, command: Command) -> bytes::Bytes {
+    let (mut extension, command) = (Extension::default(), Some(command));
+    (extension.knows_hosts, extension.may_move) = (level >= HOSTS_LEVEL, level >= HOSTS_LEVEL);
+    extension.knows_host_checks = level >= HOST_CHECKS_LEVEL;
+    Proposal { id: 1, command }.to_extended_entry(None, extension)
 }
 
 fn run(kv: &mut Kv, command: Command) -> Option<Rejection> {
@@ -93,20 +97,21 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn indexes_follow_results_and_nothing_is_left(steps in prop::collection::vec((0..11u8, [0..3usize, 0..3, 0..3, 0..3, 0..3]), 0..60)) {
+    fn indexes_follow_results_and_nothing_is_left(steps in prop::collection::vec((0..12u8, [0..3usize, 0..3, 0..3, 0..3, 0..3]), 0..60), finalized_at in 0..60usize) {
         let kv = &mut open();
         kv.apply(next(kv), &keyspace::Command::Separate.encode(None)).unwrap();
         let queries = [Query::Service("a".into()), Query::Node("a".into()), Query::All, Query::Tags, Query::Nodes];
-        for (kind, picks) in steps {
+        for (step, (kind, picks)) in steps.into_iter().enumerate() {
+            let entry = |command| entry_at(if step < finalized_at { FEATURE_LEVEL } else { HOST_CHECKS_LEVEL }, command);
             let names @ [node, id, ..] = picks.map(|at| NAMES[at]);
             let (before, mut register) = (queries.each_ref().map(|query| read(kv, query)), registration(names));
             let some = before[2].instances.get(picks[0]).cloned().unwrap_or_default();
             register.replace_checks = kind == 0;
-            if kind == 1 {
+            if kind == 1 || kind == 11 {
                 (register.service, register.checks[0].service_id) = (None, String::new());
             }
             let entry = match kind {
-                0..5 => entry(Command::Register(register)),
+                0..5 | 11 => entry(Command::Register(register)),
                 5 => entry(removal(node, id, "")),
                 6 => entry(removal(node, "", id)),
                 7 => entry(removal(node, "", "")),
@@ -233,15 +238,9 @@ fn an_instance_moves_only_once_all_members_know_the_rule() {
         (HOSTS_LEVEL, "web", true, &["new"]),
     ] {
         let kv = &mut open();
-        let mut extension = Extension::default();
-        (extension.knows_hosts, extension.may_move) = (level == HOSTS_LEVEL, level == HOSTS_LEVEL);
         for node in ["old", "new"] {
-            let command = Some(Command::Register(registration([node, id, "web", "host", node])));
-            kv.apply(
-                next(kv),
-                &Proposal { id: 1, command }.to_extended_entry(None, extension),
-            )
-            .unwrap();
+            let command = Command::Register(registration([node, id, "web", "host", node]));
+            kv.apply(next(kv), &entry_at(level, command)).unwrap();
             if is_removed && node == "old" {
                 run(kv, removal_of(&read(kv, &Query::All).instances[0]));
             }
@@ -249,6 +248,79 @@ fn an_instance_moves_only_once_all_members_know_the_rule() {
         let all = read(kv, &Query::All);
         assert_eq!(Vec::from_iter(all.nodes.keys()), nodes, "{level} {id}");
         assert_eq!(all.instances.iter().map(|it| it.checks.len()).sum::<usize>(), 2);
+    }
+}
+
+#[test]
+fn a_check_covers_its_host_only_once_all_members_know_the_rule() {
+    let kv = &mut open();
+    let mut check = registration(["host", "", "", "host", "disk"]);
+    (check.service, check.checks[0].status) = (None, Status::Passing.into());
+    let web = |kv: &Kv| {
+        let listing = read(kv, &Query::Service("web".into()));
+        (
+            listing.instances[0].check("disk").map(Check::status),
+            listing.index,
+        )
+    };
+    let expiry = |kv: &Kv, status| report(TERM, &read(kv, &Query::All).nodes["host"], status, false);
+    run(
+        kv,
+        Command::Register(registration(["other", "web", "web", "host", "web"])),
+    );
+    let before = web(kv);
+    kv.apply(next(kv), &entry_at(HOSTS_LEVEL, Command::Register(check.clone())))
+        .unwrap();
+    run(kv, expiry(kv, Status::Warning));
+    assert_eq!(web(kv), before);
+
+    kv.apply(next(kv), &entry_at(HOST_CHECKS_LEVEL, Command::Register(check)))
+        .unwrap();
+    assert_eq!(web(kv), (Some(Status::Warning), kv.revision()));
+    run(kv, expiry(kv, Status::Critical));
+    assert_eq!(web(kv), (Some(Status::Critical), kv.revision()));
+    run(kv, removal("host", "", ""));
+    assert_eq!(web(kv), (None, kv.revision()));
+}
+
+#[test]
+fn an_id_is_unique_again_once_a_client_has_removed_the_older_instances() {
+    let agent = Agent {
+        node: "host".into(),
+        origin: Some("host".into()),
+    };
+    for (level, removals, is_unique) in [
+        (HOST_CHECKS_LEVEL, [("a", "db"), ("b", "")], true),
+        (HOST_CHECKS_LEVEL, [("b", ""), ("a", "db")], true),
+        (HOST_CHECKS_LEVEL, [("a", "db"), ("none", "db")], false),
+        (HOST_CHECKS_LEVEL, [("a", "db"), ("c", "db")], false),
+        (HOST_CHECKS_LEVEL, [("a", "db"), ("b", "expired")], false),
+        (HOSTS_LEVEL, [("a", "db"), ("b", "db")], false),
+    ] {
+        let kv = &mut open();
+        for node in ["a", "b", "c"] {
+            run(
+                kv,
+                Command::Register(registration([node, "db", "db", "host", "up"])),
+            );
+        }
+        for (node, id) in removals {
+            let command = match id {
+                "expired" => report(TERM, &read(kv, &Query::All).instances[0], Status::Critical, true),
+                _ => removal(node, id, ""),
+            };
+            kv.apply(next(kv), &entry_at(level, command)).unwrap();
+        }
+        for id in [Id::Service("db".into()), Id::Check("up".into())] {
+            let found = kv
+                .consul(None)
+                .resolve(&agent, &id, Access::Write, &mut { Limit::NONE });
+            assert_eq!(
+                found.unwrap() != Resolved::Ambiguous,
+                is_unique,
+                "{level} {removals:?} {id:?}"
+            );
+        }
     }
 }
 

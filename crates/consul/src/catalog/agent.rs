@@ -9,6 +9,7 @@ use quorate_kv::consul::catalog::{
     Agent, Check, Command, Deregister, Host, Id, Listing, Record, Register, Rejection, Resolved, Status,
     truncated,
 };
+use quorate_replica::Code;
 
 use super::fields::Fields;
 use super::host::{self, agent, ambiguous};
@@ -39,11 +40,6 @@ async fn find(request: &Request, agent: Agent, id: Id, access: Access) -> Result
         ))),
         Resolved::Ambiguous => Err(ambiguous(&format!("ID {text:?}"))),
     }
-}
-
-/// The name and address of the node that a call without an instance means.
-async fn own_node(request: &Request, agent: Agent) -> Result<(String, String), Error> {
-    host::only_node(&agent, &host::records(request, &agent).await?.value)
 }
 
 /// A registration on a node, which is created with its name as its address if it does not exist.
@@ -102,35 +98,66 @@ pub(crate) async fn register_check(request: &Request) -> Result<Response, Error>
         return Err(bad_request("Missing check name"));
     }
     check.definition = check::agent_definition(fields)?;
+    if check.service_id.is_empty() {
+        return register_host_check(request, agent, check).await.map(done);
+    }
     let origin = agent.origin.clone().unwrap_or_default();
-    let (node, host) = if check.service_id.is_empty() {
-        own_node(request, agent).await?
+    let found = find(
+        request,
+        agent,
+        Id::Service(check.service_id.clone()),
+        Access::Write,
+    )
+    .await?;
+    let instance =
+        found.ok_or_else(|| invalid(format!("ServiceID {:?} does not exist", check.service_id)))?;
+    let (node, host) = if instance.origin.is_empty() {
+        let agent = Agent {
+            node: instance.node,
+            origin: None,
+        };
+        host::only_node(&agent, &host::records(request, &agent).await?.value)?
     } else {
-        let found = find(
-            request,
-            agent,
-            Id::Service(check.service_id.clone()),
-            Access::Write,
-        )
-        .await?;
-        let instance =
-            found.ok_or_else(|| invalid(format!("ServiceID {:?} does not exist", check.service_id)))?;
-        if instance.origin.is_empty() {
-            own_node(
-                request,
-                Agent {
-                    node: instance.node,
-                    origin: None,
-                },
-            )
-            .await?
-        } else {
-            (instance.node.clone(), instance.node)
-        }
+        (instance.node.clone(), instance.node)
     };
     register(request, on_node(&node, origin, vec![check]), &host)
         .await
         .map(done)
+}
+
+/// On the host's own node, a check covers all its instances. Where that is not possible, it covers the only node.
+async fn register_host_check(request: &Request, agent: Agent, mut check: Check) -> Result<(), Error> {
+    let records = host::records(request, &agent).await?;
+    let (origin, records) = (agent.origin.clone().unwrap_or_default(), &records.value);
+    let only_node = host::only_node(&agent, records);
+    if host::may_check(request, &agent, records) {
+        let former = host::check_on_other_node(&agent, records, &check.id);
+        if let Some((_, old)) = former {
+            (check.status, check.output) = (old.status, old.output.clone());
+        }
+        let local_host = host::local_host(request, &agent, records);
+        match register(
+            request,
+            on_node(&agent.node, origin.clone(), vec![check.clone()]),
+            local_host,
+        )
+        .await
+        {
+            // A user may have a permission only for the node of its instances.
+            Err(Error::Replica(error))
+                if error.code() == Code::PermissionDenied
+                    && only_node.as_ref().is_ok_and(|(node, _)| *node != agent.node) => {}
+            Err(error) => return Err(error),
+            Ok(()) => {
+                if let Some((node, _)) = former {
+                    remove(request, node.to_owned(), Id::Check(check.id)).await?;
+                }
+                return Ok(());
+            }
+        }
+    }
+    let (node, address) = only_node?;
+    register(request, on_node(&node, origin, vec![check]), &address).await
 }
 
 pub(crate) async fn deregister(

@@ -3,7 +3,7 @@
 //! A host is named after the address in `X-Forwarded-For`, or else after that of the connection. The latter may be a
 //! load balancer's, so a call about a whole host is refused if its instances suggest that.
 
-use quorate_kv::consul::catalog::{Agent, Listing, NODE_MAINTENANCE, Query, Record};
+use quorate_kv::consul::catalog::{Agent, Check, Listing, NODE_MAINTENANCE, Query, Record};
 use quorate_replica::{Charged, QueryOptions};
 
 use crate::cluster;
@@ -95,6 +95,38 @@ pub(super) fn only_node(agent: &Agent, records: &Listing) -> Result<(String, Str
         (None, _) => Err(Error::NotFound(format!("Unknown node {:?}", agent.node))),
         _ => Err(ambiguous("The node")),
     }
+}
+
+/// Whether a check may cover the agent's whole host.
+pub(super) fn may_check(request: &Request, agent: &Agent, records: &Listing) -> bool {
+    request.handle().knows_host_checks()
+        && agent.origin.is_some()
+        && (request.forwarded_for.is_some() || !records.hides_hosts)
+}
+
+/// A check that the host has registered on the node of an instance, as it did before finalization, and that node.
+pub(super) fn check_on_other_node<'a>(
+    agent: &Agent,
+    records: &'a Listing,
+    id: &str,
+) -> Option<(&'a str, &'a Check)> {
+    records
+        .nodes
+        .values()
+        .filter(|node| node.origin == agent.node && !node.node.eq_ignore_ascii_case(&agent.node))
+        .find_map(|node| Some((&node.node[..], node.check(id)?)))
+}
+
+/// What `localhost` means in a check of the host. A connection may come through NAT or another network than that of
+/// the services, so the address that all instances share is preferred to the connection's.
+pub(super) fn local_host<'a>(request: &Request, agent: &'a Agent, records: &'a Listing) -> &'a str {
+    let mut nodes = records.joined().map(|instance| instance.node);
+    let shared = nodes
+        .next()
+        .filter(|first| request.forwarded_for.is_none() && nodes.all(|node| node.node == first.node));
+    let node = shared.or_else(|| records.nodes.get(&agent.node));
+    node.and_then(|node| node.host.as_ref())
+        .map_or(&agent.node, |host| &host.address)
 }
 
 /// The node on which the maintenance of the agent begins.

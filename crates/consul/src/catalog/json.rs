@@ -229,7 +229,7 @@ impl<'a> ServiceJson<'a> {
 }
 
 impl<'a> CheckJson<'a> {
-    /// The record's own checks, which excludes the maintenance of an instance's host.
+    /// The record's own checks, which excludes those of an instance's host.
     pub fn all(record: &'a Record) -> impl Iterator<Item = CheckJson<'a>> {
         let is_own = |check: &&Check| check.service_id.is_empty() == record.service.is_none();
         record

@@ -82,7 +82,15 @@ fn plan(state: State<'_>, at: LogId, command: Command, extension: Extension) -> 
     let mut draft = Draft::begin(state);
     match command {
         Command::Register(register) => return draft.register(*register, extension),
-        Command::Deregister(deregister) => draft.deregister(deregister)?,
+        Command::Deregister(deregister) => {
+            draft.deregister(deregister)?;
+            if extension.knows_host_checks {
+                let counters = draft.ended_ambiguities()?;
+                let mut rows = draft.finish()?.0;
+                rows.extend(counters.into_iter().map(|counter| (counter, None)));
+                return Ok(rows);
+            }
+        }
         Command::Report(Report { term: 0, updates }) => updates
             .into_iter()
             .try_for_each(|update| draft.heartbeat(update))?,
@@ -157,8 +165,8 @@ impl Draft<'_> {
             }
             let instance = self.put_instance(&node, service)?;
             if is_from_host && instance.origin != register.origin {
-                // The maintenance of its former host ends for it, and that of the new one begins.
-                if state.maintenance_of(&instance.origin)? != state.maintenance_of(&register.origin)? {
+                // The checks of its former host end for it, and those of the new one begin.
+                if state.checks_of_host(&instance.origin)? != state.checks_of_host(&register.origin)? {
                     instance.modify_index = revision;
                 }
             }
@@ -176,11 +184,14 @@ impl Draft<'_> {
             && register.checks.iter().any(|check| check.service_id.is_empty())
             && let Some(node) = self.entry(&named(rows::NODES, &node))?
         {
-            node.origin = register.origin;
+            node.origin.clone_from(&register.origin);
         }
         for check in register.checks {
             let covers_host =
                 is_hosts_node && check.id == NODE_MAINTENANCE && check.definition.kind() == Kind::Maintenance;
+            if extension.knows_host_checks && is_from_host && is_hosts_node && check.is_of_host() {
+                self.checked_host = Some(register.origin.clone());
+            }
             self.put_check(&node, check, covers_host)?;
         }
         for record in self.records() {

@@ -18,7 +18,7 @@ pub struct Proposal {
     pub command: Option<Command>,
 }
 
-/// Further fields of a [`Proposal`] that registers. They follow it in the entry, and need
+/// Further fields of a [`Proposal`] that registers or deregisters. They follow it in the entry, and need at least
 /// [`HOSTS_LEVEL`](super::HOSTS_LEVEL).
 #[derive(Clone, Copy, PartialEq, Message)]
 #[non_exhaustive]
@@ -29,6 +29,10 @@ pub struct Extension {
     /// Whether the instance replaces the one that its host has registered with the same ID on another node.
     #[prost(bool, tag = "6")]
     pub may_move: bool,
+    /// Whether the rules of `HOST_CHECKS_LEVEL` apply.
+    #[doc(hidden)]
+    #[prost(bool, tag = "7")]
+    pub knows_host_checks: bool,
 }
 
 /// A change of the catalog. It makes at most one revision.

@@ -20,6 +20,8 @@ pub(super) struct Draft<'a> {
     pub state: State<'a>,
     /// The revision that the command will make.
     pub revision: i64,
+    /// The host that the command makes the checks of its node cover.
+    pub checked_host: Option<String>,
     /// Each record that was read, as it is stored and as it will be.
     records: BTreeMap<Bytes, [Option<Record>; 2]>,
 }
@@ -29,6 +31,7 @@ impl<'a> Draft<'a> {
         Draft {
             state,
             revision: state.reader.latest + 1,
+            checked_host: None,
             records: BTreeMap::new(),
         }
     }
@@ -58,12 +61,20 @@ impl<'a> Draft<'a> {
         self.records.values().filter_map(|[_, new]| new.as_ref())
     }
 
+    /// Each stored record that was read, and what will be in its row.
+    pub fn changes(&self) -> impl Iterator<Item = (&Record, Option<&Record>)> {
+        self.records
+            .values()
+            .filter_map(|[old, new]| Some((old.as_ref()?, new.as_ref())))
+    }
+
     /// The keys of the stored instances on a node.
     pub fn instances_on(&self, node: &str) -> Result<Vec<Bytes>, Error> {
         self.first_linked(&named(rows::BY_NODE, node), b"", usize::MAX)
     }
 
-    fn first_linked(&self, prefix: &[u8], records: &[u8], max: usize) -> Result<Vec<Bytes>, Error> {
+    /// The first `max` keys that begin with `records`, among the links with a prefix.
+    pub fn first_linked(&self, prefix: &[u8], records: &[u8], max: usize) -> Result<Vec<Bytes>, Error> {
         let is_wanted = |row: &[u8]| row.starts_with(records);
         unlimited(self.state.links(prefix, max, &mut { Limit::NONE }, is_wanted))
     }
@@ -81,7 +92,11 @@ impl<'a> Draft<'a> {
         }
         let (mut rows, mut risen) = (self.changed_links(), BTreeMap::new());
         self.mark_shared_ids(&mut rows)?;
-        for (row, difference) in self.differences()? {
+        let mut differences = self.differences()?;
+        for index in self.mark_checked_hosts(&mut rows)? {
+            differences.entry(index).or_default();
+        }
+        for (row, difference) in differences {
             let count = self.state.counter(&row)?.saturating_add(difference);
             risen.extend((difference > 0).then(|| (row.clone(), count)));
             rows.insert(row, (count > 0).then(|| count.to_string().into()));

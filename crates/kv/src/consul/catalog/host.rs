@@ -4,9 +4,11 @@
 //! name, and every instance that it has registered, although one with an address of its own is on another node.
 //! `resolve` finds one of them by its ID. The rules here concern them all.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 
-use super::draft::Draft;
+use super::draft::{Draft, Rows};
 use super::rows::{self, key, named};
 use super::{Check, Id, Listing, Record, Service};
 use crate::consul::State;
@@ -16,6 +18,13 @@ use crate::rules::range::unlimited;
 
 /// The ID of the check that stands for the maintenance of a node.
 pub const NODE_MAINTENANCE: &str = "_node_maintenance";
+
+impl Check {
+    /// Whether it is a check of a node, other than its maintenance.
+    pub(super) fn is_of_host(&self) -> bool {
+        self.service_id.is_empty() && self.id != NODE_MAINTENANCE
+    }
+}
 
 impl Record {
     /// The maintenance of this node, if it covers the whole host of that name. It then has an epoch.
@@ -41,9 +50,28 @@ impl Listing {
 }
 
 impl State<'_> {
-    pub(super) fn maintenance_of(&self, host: &str) -> Result<Option<Check>, Error> {
-        let node = self.record(&named(rows::NODES, host))?;
-        Ok(node.and_then(|node| node.host_maintenance().cloned()))
+    /// The host whose instances the checks of a node cover. Its name differs from the node's at most in case.
+    fn host_checked_by(&self, node: &str) -> Result<Option<String>, Error> {
+        let host = self.value(&named(rows::CHECKED_HOSTS, node))?;
+        Ok(host.map(|host| String::from_utf8_lossy(&host).into_owned()))
+    }
+
+    /// The checks that cover all instances of a host, including its maintenance.
+    pub(super) fn checks_of_host(&self, host: &str) -> Result<Vec<Check>, Error> {
+        let Some(mut node) = self.record(&named(rows::NODES, host))? else {
+            return Ok(Vec::new());
+        };
+        let is_maintained = node.host_maintenance().is_some();
+        let is_checked =
+            node.checks.iter().any(Check::is_of_host) && self.host_checked_by(host)?.as_deref() == Some(host);
+        node.checks.retain(|check| {
+            if check.is_of_host() {
+                is_checked
+            } else {
+                is_maintained
+            }
+        });
+        Ok(node.checks)
     }
 }
 
@@ -56,6 +84,77 @@ impl Draft<'_> {
         ]
         .concat();
         unlimited(self.state.links(&prefix, max, &mut { Limit::NONE }, |_| true))
+    }
+
+    /// Marks a host as checked until its last check is gone. Returns the keys of the indexes that must rise because
+    /// instances on other nodes now show other checks.
+    pub(super) fn mark_checked_hosts(&self, rows: &mut Rows) -> Result<BTreeSet<Bytes>, Error> {
+        let versions = |node: Option<&Record>| {
+            let checks = node.into_iter().flat_map(|node| &node.checks);
+            Vec::from_iter(
+                checks
+                    .filter(|check| check.is_of_host())
+                    .map(|check| check.modify_index),
+            )
+        };
+        let mut hosts = Vec::new();
+        for (old, new) in self.changes().filter(|(old, _)| old.host.is_some()) {
+            let remaining = versions(new);
+            if versions(Some(old)) != remaining
+                && let Some(host) = self.state.host_checked_by(&old.node)?
+            {
+                if remaining.is_empty() {
+                    rows.insert(named(rows::CHECKED_HOSTS, &host), None);
+                }
+                hosts.push(host);
+            }
+        }
+        if let Some(host) = &self.checked_host
+            && let former = self.state.host_checked_by(host)?
+            && former.as_ref() != Some(host)
+        {
+            rows.insert(named(rows::CHECKED_HOSTS, host), Some(host.clone().into()));
+            hosts.extend(former.into_iter().chain([host.clone()]));
+        }
+        let mut indexes = BTreeSet::new();
+        for host in hosts {
+            for row in self.instances_of(&host, "", usize::MAX)? {
+                if let Some((service, node)) = rows::service_in(&row).zip(rows::node_in(&row))
+                    && !node.eq_ignore_ascii_case(&host)
+                {
+                    indexes.extend([named(rows::SERVICE_INDEX, service), key(rows::ALL_INDEX, &[])]);
+                }
+            }
+        }
+        Ok(indexes)
+    }
+
+    /// The counters of the shared IDs that a deregistration makes unique again: a client has removed the older of a
+    /// host's two instances with one ID, so the other is the same instance at its new address.
+    pub(super) fn ended_ambiguities(&self) -> Result<Vec<Bytes>, Error> {
+        let mut counters = Vec::new();
+        for (old, new) in self.changes().filter(|(old, _)| !old.origin.is_empty()) {
+            let Some(service) = &old.service else { continue };
+            let (own, records) = (old.row(), named(rows::INSTANCES, &service.name));
+            for id in old
+                .ids()
+                .filter(|id| new.is_none_or(|new| new.ids().all(|kept| kept != *id)))
+            {
+                let (id, counter) = (id.part(), old.shared_by_origin(&id.part()));
+                if self.state.counter(&counter)? != 2 {
+                    continue;
+                }
+                let both = self.first_linked(&key(rows::BY_ORIGIN, &[&old.origin, &id]), &records, 2)?;
+                if let Some(row) = both.iter().find(|row| **row != own)
+                    && let Some(other) = self.state.record(row)?
+                    && other.create_index > old.create_index
+                    && other.service.is_some_and(|other| other.id == service.id)
+                {
+                    counters.push(counter);
+                }
+            }
+        }
+        Ok(counters)
     }
 
     /// Takes the instance that a registration on another node replaces, and returns its checks.

@@ -5,7 +5,7 @@
 //! | `record` | A node or an instance, with its checks |
 //! | `rows` | The keys of records, and the links and counters that are derived from them |
 //! | `command`, `apply`, `draft` | The commands, their rules, and their writes |
-//! | `host` | What belongs to a client's host: its maintenance, and instances that change their address |
+//! | `host` | What belongs to a client's host: its maintenance and checks, and instances that change their address |
 //! | `removal` | Unreachable instances, which are hidden until they respond |
 //! | `query`, `resolve` | Reads, and the search for an instance or check by its ID |
 
@@ -30,6 +30,9 @@ pub use rows::RECORD_PREFIX;
 pub const FEATURE_LEVEL: u32 = 5;
 /// The level from which all members know the rules for hosts, the removal of unreachable instances, and gRPC checks.
 pub const HOSTS_LEVEL: u32 = 6;
+/// The level from which a host's checks cover its instances, and a deregistration can make an ID unique again.
+#[doc(hidden)]
+pub const HOST_CHECKS_LEVEL: u32 = 7;
 /// The longest output of a check. Its proposer truncates a longer one.
 pub const MAX_OUTPUT_BYTES: usize = 1024;
 

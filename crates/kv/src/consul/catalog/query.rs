@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
+use prost::Message;
 
 use super::host::spans_hosts;
 use super::rows::{self, key, named};
@@ -156,31 +157,41 @@ impl State<'_> {
         }
         listing.hides_hosts = hides_hosts;
         if matches!(query, Query::Service(_) | Query::All) {
-            self.add_host_maintenance(&mut listing, limit)?;
+            self.add_host_checks(&mut listing, limit)?;
         }
         Ok(listing)
     }
 
-    /// Gives the instances on other nodes the maintenance check of their host.
-    fn add_host_maintenance(&self, listing: &mut Listing, limit: &mut Limit) -> Result<(), ListError> {
+    /// Gives the instances on other nodes the checks of their host.
+    fn add_host_checks(&self, listing: &mut Listing, limit: &mut Limit) -> Result<(), ListError> {
         let mut hosts = BTreeMap::new();
         for Record {
             node, origin, checks, ..
         } in &mut listing.instances
         {
-            let has_own = listing
-                .nodes
-                .get(node)
-                .is_some_and(|node| node.check(NODE_MAINTENANCE).is_some());
-            if origin.is_empty() || origin == node || has_own {
+            if origin.is_empty() || origin.eq_ignore_ascii_case(node) {
                 continue;
             }
             if !hosts.contains_key(origin) {
-                limit.spend(1, 0)?;
-                hosts.insert(origin.clone(), self.maintenance_of(origin)?);
+                let mut host = Record {
+                    node: origin.clone(),
+                    checks: self.checks_of_host(origin)?,
+                    ..Record::default()
+                };
+                limit.spend(1 + host.checks.len(), 0)?;
+                self.redact(&mut host);
+                hosts.insert(origin.clone(), host.checks);
             }
-            if let Some(check) = &hosts[origin] {
-                limit.spend(0, 512 + check.notes.len())?;
+            let is_maintained = listing
+                .nodes
+                .get(node)
+                .is_some_and(|node| node.check(NODE_MAINTENANCE).is_some());
+            for check in hosts[origin]
+                .iter()
+                .filter(|check| check.is_of_host() || !is_maintained)
+            {
+                // The cache above may hold a second copy.
+                limit.spend(0, 512 + 2 * check.encoded_len())?;
                 checks.insert(checks.partition_point(|other| other.id < check.id), check.clone());
             }
         }

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use quorate_env::RandomState;
 use quorate_kv::consul::State;
 use quorate_kv::consul::catalog::{
-    Agent, Check, Command, Extension, FEATURE_LEVEL, HOSTS_LEVEL, Id, Kind, Listing, Probe, Proposal, Query,
-    Register, Rejection, Report, Resolved, Status, Update, truncated,
+    Agent, Check, Command, Extension, FEATURE_LEVEL, HOST_CHECKS_LEVEL, HOSTS_LEVEL, Id, Kind, Listing,
+    Probe, Proposal, Query, Register, Rejection, Report, Resolved, Status, Update, truncated,
 };
 use quorate_kv::reserved::Limit;
 use quorate_kv::{Access, Detail, Requester};
@@ -32,6 +32,12 @@ impl Consul {
     /// Whether all members know the rules of [`HOSTS_LEVEL`].
     pub fn knows_hosts(&self) -> bool {
         self.cluster.has_level(HOSTS_LEVEL)
+    }
+
+    /// The same for `HOST_CHECKS_LEVEL`.
+    #[doc(hidden)]
+    pub fn knows_host_checks(&self) -> bool {
+        self.cluster.has_level(HOST_CHECKS_LEVEL)
     }
 
     /// Like [`consul_query`](Consul::consul_query), for the catalog.
@@ -203,6 +209,7 @@ impl Consul {
             });
         }
         let mut extension = Extension::default();
+        extension.knows_host_checks = self.knows_host_checks();
         match &mut command {
             Command::Register(register) => {
                 extension.knows_hosts = self.knows_hosts();

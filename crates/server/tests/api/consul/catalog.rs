@@ -259,6 +259,74 @@ async fn roles_decide_about_each_service() {
 }
 
 #[tokio::test]
+async fn a_check_of_a_host_leaves_the_node_of_an_instance_once_its_user_may_cover_the_host() {
+    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
+    consul
+        .register(json!({"Name": "web", "Address": "127.0.0.2"}))
+        .await;
+    let permission = json!({"permType": "READWRITE", "key": super::client::base64("_node/127.0.0.2")});
+    let read = json!({"permType": "READ", "key": super::client::base64("_service/web")});
+    let host = json!({"permType": "READWRITE", "key": super::client::base64("_node/127.0.0.1")});
+    let admin = async |path: &str, body: serde_json::Value| {
+        let (status, text) = post(one.address, &format!("/v3/auth/{path}"), &body.to_string()).await;
+        assert_eq!(status, 200, "{text}");
+    };
+    for (name, permissions) in [
+        ("node", vec![&permission, &read]),
+        ("host", vec![&permission, &read, &host]),
+    ] {
+        admin("role/add", json!({"name": name})).await;
+        for permission in permissions {
+            admin("role/grant", json!({"name": name, "perm": permission})).await;
+        }
+        admin("user/add", json!({"name": name, "password": "p"})).await;
+        admin("user/grant", json!({"user": name, "role": name})).await;
+    }
+    crate::auth::set_up(&one.channel).await;
+    for (token, node, status) in [
+        ("node:p", "127.0.0.2", "critical"),
+        ("host:p", "127.0.0.1", "passing"),
+    ] {
+        let user = consul.with("x-consul-token", token);
+        user.agent("check/register", json!({"Name": "disk", "TTL": "1h"}))
+            .await;
+        let checks = user.get("health/state/any").await.json();
+        assert_eq!(checks.as_array().unwrap().len(), 1, "{checks}");
+        assert_eq!(
+            (&checks[0]["Node"], &checks[0]["Status"]),
+            (&json!(node), &json!(status))
+        );
+        user.agent("check/fail/disk", json!({})).await;
+        assert!(user.nodes("web?passing").await.is_empty());
+        user.agent("check/pass/disk", json!({})).await;
+    }
+}
+
+#[tokio::test]
+async fn localhost_in_a_check_of_a_host_is_the_forwarded_address_or_that_of_its_instances() {
+    let mut options = options();
+    options.consul.check_networks = "127.0.0.1".parse().unwrap();
+    let (one, consul) = start_with(options, |_| {}).await;
+    crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
+    let check = json!({"Name": "port", "TCP": "localhost:1", "Interval": "1h"}).to_string();
+    for (client, address, target) in [
+        (consul.clone(), "127.0.0.2", "127.0.0.2"),
+        (
+            consul.with("x-forwarded-for", "127.0.0.3"),
+            "127.0.0.4",
+            "127.0.0.3",
+        ),
+    ] {
+        client.register(json!({"Name": "web", "Address": address})).await;
+        client
+            .call("PUT", "agent/check/register", &check)
+            .await
+            .assert_refused(400, target);
+    }
+}
+
+#[tokio::test]
 async fn a_client_finds_the_checks_of_a_node_that_is_named_differently() {
     let (_one, consul) = start().await;
     let web = json!({"Name": "web", "Address": "127.0.0.2"});

@@ -19,6 +19,10 @@ struct Model {
     /// The IDs that a host, or with `None`, all hosts together, have had twice since they last had none.
     shared: BTreeSet<(Option<usize>, &'static str)>,
     maintained: BTreeSet<usize>,
+    /// The instances, oldest first.
+    ages: Vec<(String, &'static str)>,
+    /// Whether each host's own check passes.
+    checks: BTreeMap<usize, bool>,
 }
 
 impl Model {
@@ -41,11 +45,32 @@ impl Model {
     }
 
     fn register(&mut self, host: usize, node: &str, id: &'static str) {
+        let key = (node.to_owned(), id);
+        if !self.instances.contains_key(&key) {
+            self.ages.retain(|other| *other != key);
+            self.ages.push(key);
+        }
         if id != "web" {
             self.instances.retain(|key, own| (key.1, *own) != (id, host));
         }
         self.instances.insert((node.to_owned(), id), host);
         self.recount(host, id);
+    }
+
+    /// An operator removes an instance. If that leaves its host only a newer one, the instance has moved.
+    fn remove(&mut self, node: &str, id: &'static str) {
+        let Some(host) = self.instances.remove(&(node.to_owned(), id)) else {
+            return;
+        };
+        self.recount(host, id);
+        let age = |node: &str| self.ages.iter().position(|key| (&key.0[..], key.1) == (node, id));
+        if matches!(&self.nodes_with(Some(host), id)[..], [only] if age(only) > age(node)) {
+            self.shared.remove(&(Some(host), id));
+        }
+    }
+
+    fn is_in_service(&self, host: usize) -> bool {
+        !self.maintained.contains(&host) && self.checks.get(&host) != Some(&false)
     }
 
     /// The node that a call means, or its status.
@@ -86,25 +111,26 @@ async fn generated_calls_match_the_model() {
     let mut seen = BTreeSet::new();
     for seed in 0..4 {
         let (one, consul) = start().await;
-        status_when(&one.server, |now| now.membership.level >= 6).await;
+        status_when(&one.server, |now| now.membership.level >= 7).await;
         let mut model = Model::default();
         let (mut passing, mut index) = (Vec::new(), 0);
-        for step in 0..150 {
+        for step in 0..220 {
             let pick = |what: u8, count: u64| {
                 (BuildHasherDefault::<DefaultHasher>::new().hash_one((seed, step, what)) % count) as usize
             };
-            let (host, id, action) = (pick(0, 4) % 3, IDS[pick(1, 3)], pick(2, 9));
+            let (host, id, action) = (pick(0, 4) % 3, IDS[pick(1, 3)], pick(2, 14));
             let before = format!("seed {seed}, step {step}, host {host}: {model:?}");
             let (mut body, mut listed) = (String::new(), None);
+            let address = [
+                String::new(),
+                format!("127.0.1.{host}"),
+                format!("127.0.2.{host}"),
+            ][pick(3, 3)]
+            .clone();
+            let node = if address.is_empty() { HOSTS[host] } else { &address };
             let (method, path, status) = match action {
-                0..3 => {
-                    let address = [
-                        String::new(),
-                        format!("127.0.1.{host}"),
-                        format!("127.0.2.{host}"),
-                    ][pick(3, 3)]
-                    .clone();
-                    model.register(host, if address.is_empty() { HOSTS[host] } else { &address }, id);
+                0..3 | 13 => {
+                    model.register(host, node, id);
                     body = json!({"Name": "web", "ID": id, "Address": address}).to_string();
                     ("PUT", "service/register".to_owned(), 200)
                 }
@@ -129,6 +155,29 @@ async fn generated_calls_match_the_model() {
                     (
                         "PUT",
                         format!("maintenance?enable={enable}"),
+                        if is_served { 200 } else { 409 },
+                    )
+                }
+                9 => {
+                    model.remove(node, id);
+                    ("PUT", format!("service/deregister/{id}?node={node}"), 200)
+                }
+                10 | 11 if model.checks.contains_key(&host) && pick(4, 4) > 0 => {
+                    let (call, passes) =
+                        [("pass", Some(true)), ("fail", Some(false)), ("deregister", None)][pick(5, 3)];
+                    model.checks.remove(&host);
+                    model.checks.extend(passes.map(|passes| (host, passes)));
+                    ("PUT", format!("check/{call}/disk"), 200)
+                }
+                10 | 11 => {
+                    let is_served = !model.is_ambiguous(host);
+                    if is_served {
+                        model.checks.entry(host).or_insert(false);
+                    }
+                    body = json!({"Name": "disk", "TTL": "1h"}).to_string();
+                    (
+                        "PUT",
+                        "check/register".to_owned(),
                         if is_served { 200 } else { 409 },
                     )
                 }
@@ -160,7 +209,7 @@ async fn generated_calls_match_the_model() {
                 let wanted = model
                     .instances
                     .iter()
-                    .filter(|(_, host)| is_all || !model.maintained.contains(host));
+                    .filter(|(_, host)| is_all || model.is_in_service(**host));
                 let wanted = Vec::from_iter(wanted.map(|(key, _)| key.0.clone()));
                 assert_eq!(
                     consul.nodes(query).await,
@@ -178,5 +227,5 @@ async fn generated_calls_match_the_model() {
             }
         }
     }
-    assert_eq!(seen.len(), 7, "{seen:?}");
+    assert_eq!(seen.len(), 9, "{seen:?}");
 }
