@@ -1,15 +1,16 @@
 //! `quorate register`: registers the services and checks in the configuration files of a Consul agent.
 
+mod address;
+mod agent;
 mod definitions;
 mod syntax;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde_json::Value;
-
 use crate::client::Failure;
 use crate::output::{self, counted, readable};
+use agent::{Agent, Outcome};
 use definitions::Definitions;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -93,36 +94,6 @@ fn causes(error: &reqwest::Error) -> String {
     chain.last().map(ToString::to_string).unwrap_or_default()
 }
 
-/// Returns the member's reason if it refuses.
-async fn put(
-    client: &reqwest::Client,
-    args: &Args,
-    path: &str,
-    body: &Value,
-) -> Result<Option<String>, Failure> {
-    let url = format!("{}/v1/agent/{path}", args.http_addr.trim_end_matches('/'));
-    let mut request = client.put(url).body(body.to_string());
-    if let Some(token) = &args.token {
-        request = request.header("X-Consul-Token", token);
-    }
-    let failed = |error| {
-        Failure::unreachable(format!(
-            "{}: {}; running the command again is safe",
-            args.http_addr,
-            causes(&error)
-        ))
-    };
-    let response = request.send().await.map_err(failed)?;
-    let (status, text) = (response.status(), response.text().await.map_err(failed)?);
-    if status == reqwest::StatusCode::NOT_FOUND && path.starts_with("service") {
-        return Err(Failure::refused(format!(
-            "{} is not a Consul port; see --listen-consul-urls",
-            args.http_addr
-        )));
-    }
-    Ok((!status.is_success()).then(|| format!("status {}: {}", status.as_u16(), text.trim())))
-}
-
 fn print(line: &str) {
     let lines = output::wrap(&readable(line.as_bytes()), 78);
     output::print((lines.join("\n  ") + "\n").as_bytes());
@@ -137,24 +108,43 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             .insert_str(0, if has_tls { "https://" } else { "http://" });
     }
     let Definitions { registrations, notes } = Definitions::read(&args.paths).map_err(Failure::usage)?;
-    let (client, mut left_out) = (client(&args)?, 0);
+    let agent = Agent {
+        client: client(&args)?,
+        url: args.http_addr,
+        token: args.token,
+    };
+    let (mut left_out, mut ambiguous) = (0, 0);
     for registration in &registrations {
-        let problem = match &registration.problem {
-            None if !args.dry_run => put(&client, &args, registration.path, &registration.body).await?,
-            problem => problem.clone(),
-        };
         let subject = &registration.subject;
-        print(&match &problem {
-            Some(problem) => format!("Left out {subject}: {problem}"),
-            None if args.dry_run => format!("Can register {subject}"),
-            None => format!("Registered {subject}"),
+        let outcome = match &registration.problem {
+            Some(problem) => Outcome::Refused(problem.clone()),
+            None if args.dry_run => Outcome::Registered,
+            None => agent.register(registration).await?,
+        };
+        print(&match outcome {
+            Outcome::Registered if args.dry_run => format!("Can register {subject}"),
+            Outcome::Registered => format!("Registered {subject}"),
+            Outcome::Refused(problem) => {
+                left_out += 1;
+                format!("Left out {subject}: {problem}")
+            }
+            Outcome::Ambiguous => {
+                ambiguous += 1;
+                format!(
+                    "Registered {subject}, but this host has also used its ID at another address. Find the former \
+                     node with 'quorate services', and send PUT /v1/agent/service/deregister/ID?node=NODE"
+                )
+            }
         });
-        left_out += usize::from(problem.is_some());
     }
     notes.iter().for_each(|note| print(&format!("Note: {note}")));
-    match left_out {
-        0 => Ok(()),
-        count => Err(Failure::refused(format!(
+    match (left_out, ambiguous) {
+        (0, 0) => Ok(()),
+        (0, count) => Err(Failure::refused(format!(
+            "{} also registered at another address",
+            counted(count, "service is", "services are")
+        ))),
+        (count, _) => Err(Failure::refused(format!(
             "{} left out",
             counted(count, "definition was", "definitions were")
         ))),

@@ -37,6 +37,7 @@ mod moved;
 mod packaging;
 mod recover;
 mod reference;
+mod register;
 mod rejoin;
 mod repair;
 mod reset_root;

@@ -1,12 +1,14 @@
 //! Reads the configuration files of a Consul agent, and makes requests of the definitions in them. The API accepts the
 //! files' field names, so this only gathers each service's checks and finds what Quorate cannot do.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
+use super::address::HostAddress;
 use super::syntax;
 use crate::output::counted;
 
@@ -37,7 +39,8 @@ const DROPPED: [&str; 3] = ["token", "outputmaxsize", "locality"];
 #[derive(Debug)]
 pub struct Registration {
     pub subject: String,
-    pub path: &'static str,
+    /// The ID, if it is a service.
+    pub service: Option<String>,
     pub body: Value,
     /// Why it must not be sent.
     pub problem: Option<String>,
@@ -49,6 +52,26 @@ pub struct Definitions {
     pub registrations: Vec<Registration>,
     /// What is dropped without harm.
     pub notes: Vec<String>,
+}
+
+/// A check with the ID that an agent gives it. Clients send their heartbeats to that.
+struct Check {
+    id: String,
+    /// The ID of its service, unless it is a check of the host.
+    owner: Option<String>,
+    fields: Fields,
+    problem: Option<String>,
+}
+
+/// The definitions in the order in which an agent loads them.
+#[derive(Default)]
+struct Files {
+    /// The last definition of each ID.
+    services: Vec<(String, Fields)>,
+    /// The checks inside all definitions of services, including overridden ones.
+    nested: Vec<Check>,
+    separate: Vec<Check>,
+    address: HostAddress,
 }
 
 /// Consul ignores case and underscores in the names of fields. Unknown names stay as they are, for messages.
@@ -78,10 +101,10 @@ fn is_supported(name: &str) -> bool {
     SUPPORTED.split_whitespace().any(|known| known == name)
 }
 
-/// Takes the definitions under a name and its plural. Each may be an object or a list of them.
+/// Takes the definitions under the plural of a name, then under the name, as an agent does. Each may be an object or a list of them.
 fn take(fields: &mut Fields, name: &str) -> Result<Vec<Fields>, String> {
     let mut found = Vec::new();
-    for value in [fields.remove(name), fields.remove(&format!("{name}s"))]
+    for value in [fields.remove(&format!("{name}s")), fields.remove(name)]
         .into_iter()
         .flatten()
     {
@@ -136,6 +159,49 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     Ok(files)
 }
 
+impl Check {
+    fn new(fields: Fields, default_id: &str, owner: Option<String>) -> Check {
+        let id = Some(text(&fields, &["id", "checkid"])).filter(|id| !id.is_empty());
+        Check {
+            id: id.unwrap_or(default_id).to_owned(),
+            owner,
+            fields,
+            problem: None,
+        }
+    }
+}
+
+impl Files {
+    /// Returns the settings that it does not use.
+    fn add(&mut self, file: &Path) -> Result<Fields, String> {
+        let mut fields = parse(file)?;
+        for mut service in take(&mut fields, "service")? {
+            let (id, checks) = (
+                text(&service, &["id", "name"]).to_owned(),
+                take(&mut service, "check")?,
+            );
+            let is_numbered = checks.len() > 1;
+            for (number, check) in (1..).zip(checks) {
+                let default_id = if is_numbered {
+                    format!("service:{id}:{number}")
+                } else {
+                    format!("service:{id}")
+                };
+                self.nested.push(Check::new(check, &default_id, Some(id.clone())));
+            }
+            self.services.retain(|(earlier, _)| *earlier != id);
+            self.services.push((id, service));
+        }
+        for check in take(&mut fields, "check")? {
+            let [name, owner] = ["name", "serviceid"].map(|field| text(&check, &[field]).to_owned());
+            self.separate
+                .push(Check::new(check, &name, (!owner.is_empty()).then_some(owner)));
+        }
+        self.address.take_from(&mut fields);
+        Ok(fields)
+    }
+}
+
 impl Definitions {
     /// Fails if a file cannot be read, since it may have a check for a service in another.
     pub fn read(paths: &[PathBuf]) -> Result<Definitions, String> {
@@ -143,18 +209,12 @@ impl Definitions {
             registrations: Vec::new(),
             notes: Vec::new(),
         };
-        let (mut services, mut checks) = (Vec::new(), Vec::new());
+        let mut found = Files::default();
         for path in paths {
             for file in files(path).map_err(|error| format!("cannot read {}: {error}", path.display()))? {
-                let mut gather = || {
-                    let mut fields = parse(&file)?;
-                    for mut service in take(&mut fields, "service")? {
-                        services.push((take(&mut service, "check")?, service));
-                    }
-                    checks.extend(take(&mut fields, "check")?);
-                    Ok::<_, String>(fields)
-                };
-                let rest = gather().map_err(|error| format!("cannot read {}: {error}", file.display()))?;
+                let rest = found
+                    .add(&file)
+                    .map_err(|error| format!("cannot read {}: {error}", file.display()))?;
                 if !rest.is_empty() {
                     let names = Vec::from_iter(rest.keys().map(String::as_str)).join(", ");
                     all.notes.push(format!(
@@ -164,65 +224,92 @@ impl Definitions {
                 }
             }
         }
-        if services.is_empty() && checks.is_empty() {
+        if found.services.is_empty() && found.separate.is_empty() {
             return Err("these files define no service or check".to_owned());
         }
-        for (own, service) in services {
-            let id = text(&service, &["id", "name"]).to_owned();
-            let separate = checks.extract_if(.., |check| !id.is_empty() && text(check, &["serviceid"]) == id);
-            all.add_service(&id, service, own, separate.collect());
+        found.nested.append(&mut found.separate);
+        let mut checks = all.with_unique_ids(found.nested);
+        for (id, service) in found.services {
+            let own = checks
+                .extract_if(.., |check| check.owner.as_ref() == Some(&id))
+                .collect();
+            all.add_service(id, service, own, &found.address);
         }
         for mut check in checks {
-            let subject = format!("check {}", text(&check, &["id", "checkid", "name"]));
-            let problem = all.examine(&subject, &mut check);
+            let subject = format!("check {}", check.id);
+            let problem = all.examine(&subject, &mut check.fields).or(check.problem);
             all.registrations.push(Registration {
                 subject,
-                path: "check/register",
-                body: check.into(),
+                service: None,
+                body: check.fields.into(),
                 problem,
             });
         }
         Ok(all)
     }
 
+    /// The last check with an ID gets it. That overrides an earlier check of the same owner, but must not leave another
+    /// owner without its check.
+    fn with_unique_ids(&mut self, checks: Vec<Check>) -> Vec<Check> {
+        let (mut unique, mut owners) = (Vec::new(), BTreeMap::<_, Vec<_>>::new());
+        for mut check in checks.into_iter().rev() {
+            let (id, owner) = (&check.id, check.owner.as_deref().unwrap_or("host"));
+            let later = owners.entry(id.clone()).or_default();
+            if !id.is_empty() && !later.is_empty() {
+                if later.contains(&check.owner) {
+                    self.notes.push(format!(
+                        "check {id} of {owner} is overridden by a later definition"
+                    ));
+                    continue;
+                } else if is_set(&check.fields, "ttl") {
+                    check.problem =
+                        Some("a later check has the same ID, and would get its heartbeats".to_owned());
+                } else {
+                    self.notes.push(format!(
+                        "check {id} of {owner} has the ID {id}@{owner}, since a later check has the same ID"
+                    ));
+                    check.id = format!("{id}@{owner}");
+                }
+            }
+            later.push(check.owner.clone());
+            check.fields.insert("id".to_owned(), check.id.clone().into());
+            unique.push(check);
+        }
+        unique.reverse();
+        unique
+    }
+
     /// All checks go in one request, so that the service never passes without one of them.
-    fn add_service(&mut self, id: &str, mut service: Fields, mut checks: Vec<Fields>, separate: Vec<Fields>) {
-        let (subject, count) = (format!("service {id}"), checks.len());
-        // Clients send heartbeats to these IDs, so they must be those that the agent has chosen.
-        for (number, check) in (1..)
-            .zip(&mut checks)
-            .filter(|(_, check)| text(check, &["id", "checkid"]).is_empty())
-        {
-            let suffix = if count > 1 {
-                format!(":{number}")
-            } else {
-                String::new()
-            };
-            check.insert("id".to_owned(), format!("service:{id}{suffix}").into());
-        }
-        for mut check in separate {
-            check.insert("id".to_owned(), text(&check, &["id", "checkid", "name"]).into());
-            checks.push(check);
-        }
+    fn add_service(&mut self, id: String, mut service: Fields, mut checks: Vec<Check>, host: &HostAddress) {
+        let subject = format!("service {id}");
         let unnamed = (!is_set(&service, "name")).then(|| "it has no name".to_owned());
         let mut problem = self.examine(&subject, &mut service).or(unnamed);
+        if !is_set(&service, "address") {
+            problem = problem.or(host.fill_in(&mut service).err().map(|error| error.to_string()));
+        }
         for check in &mut checks {
-            let name = format!("check {}", text(check, &["id", "checkid"]));
-            let own = self
-                .examine(&name, check)
-                .map(|problem| format!("{name}: {problem}"));
-            problem = problem.or(own);
+            let name = format!("check {}", check.id);
+            let own = self.examine(&name, &mut check.fields).or(check.problem.take());
+            problem = problem.or(own.map(|problem| format!("{name}: {problem}")));
         }
         if checks.is_empty() && problem.is_none() {
             self.notes.push(format!(
                 "{subject} has no check, so nothing notices when its host dies"
             ));
         }
+        if !is_set(&service, "address") && problem.is_none() {
+            self.notes.push(format!(
+                "{subject} gets the address from which this command connects, since no file has advertise_addr"
+            ));
+        }
         let subject = format!("{subject} with {}", counted(checks.len(), "check", "checks"));
-        service.insert("checks".to_owned(), checks.into());
+        service.insert(
+            "checks".to_owned(),
+            checks.into_iter().map(|check| check.fields).collect(),
+        );
         self.registrations.push(Registration {
             subject,
-            path: "service/register?replace-existing-checks=true",
+            service: Some(id),
             body: service.into(),
             problem,
         });
