@@ -229,3 +229,27 @@ async fn generated_calls_match_the_model() {
     }
     assert_eq!(seen.len(), 9, "{seen:?}");
 }
+
+#[tokio::test]
+async fn an_instance_shows_the_latest_output_of_its_hosts_check() {
+    let (one, consul) = start().await;
+    status_when(&one.server, |now| now.membership.level >= 7).await;
+    consul
+        .agent("check/register", json!({"Name": "disk", "TTL": "1h"}))
+        .await;
+    consul
+        .register(json!({"Name": "web", "Address": "127.0.1.1"}))
+        .await;
+    // Only the first one changes the status, and so goes through the log.
+    for output in ["first", "second"] {
+        consul
+            .agent(
+                "check/update/disk",
+                json!({"Status": "passing", "Output": output}),
+            )
+            .await;
+    }
+    let (_, services) =
+        crate::support::http(one.address, "POST", "/admin/v1/services", r#"{"name":"web"}"#).await;
+    assert!(services.contains("second"), "{services}");
+}

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use prost::{Message, Oneof};
-use quorate_kv::consul::catalog::{Listing, Probe, Report, Status, Update};
+use quorate_kv::consul::catalog::{Listing, Probe, Record, Report, Status, Update};
 use tokio::time::Instant;
 
 use super::Verdict;
@@ -130,9 +130,23 @@ pub async fn refresh_outputs(
 ) -> Result<(), Error> {
     let mut checks = Vec::new();
     for record in listing.instances.iter_mut().chain(listing.nodes.values_mut()) {
+        // An instance also shows the checks of its host, which are stored with the host's node.
+        let mut host = Record::default();
+        host.node.clone_from(if record.service.is_some() {
+            &record.origin
+        } else {
+            &record.node
+        });
         let row = record.row();
         for check in record.checks.iter_mut().filter(|check| check.is_monitored()) {
-            checks.push((row.clone(), check));
+            checks.push((
+                if check.service_id.is_empty() {
+                    host.row()
+                } else {
+                    row.clone()
+                },
+                check,
+            ));
         }
     }
     for batch in checks.chunks_mut(OUTPUTS_PER_QUESTION) {
