@@ -11,7 +11,8 @@ use serde_json::Value;
 
 use crate::common::small_disk::SmallDisk;
 use crate::common::{
-    Server, fresh_dir, http_get, quorate, quorate_ok, refuses, says, single, wait_for, words,
+    Process, Server, fresh_dir, http_get, quorate, quorate_ok, refuses, says, serve_command, single,
+    wait_for, words,
 };
 
 async fn start(dir: &Path, log: &Path) -> Server {
@@ -34,7 +35,8 @@ fn lines(log: &Path) -> Vec<Value> {
 }
 
 async fn has_keys(log: &Path, expected: &[&str]) {
-    let keys = || Vec::from_iter(lines(log).iter().map(|line| line["keys"][0]["key"].clone()));
+    let name = |line: &Value| line.get("event").unwrap_or(&line["keys"][0]["key"]).clone();
+    let keys = || Vec::from_iter(lines(log).iter().map(name));
     wait_for("the lines", async || {
         (keys().len() >= expected.len()).then_some(())
     })
@@ -78,7 +80,9 @@ async fn overflow(server: &Server) -> u64 {
 
 /// How many requests a line stands for.
 fn weight(line: &Value) -> u64 {
-    line["dropped_lines"].as_u64().unwrap_or(1)
+    line["dropped_lines"]
+        .as_u64()
+        .unwrap_or(line.get("event").is_none().into())
 }
 
 fn doctor(server: &Server) -> String {
@@ -95,7 +99,7 @@ async fn the_file_follows_each_kind_of_rotation_and_is_complete_after_a_shutdown
     });
     let mut server = start(dir.path(), &log).await;
     put(&server, "a");
-    has_keys(&log, &["a"]).await;
+    has_keys(&log, &["start", "a"]).await;
     says(&doctor(&server), &["Every member writes an audit log"]);
 
     fs::rename(&log, old(1)).expect("renamed");
@@ -114,14 +118,13 @@ async fn the_file_follows_each_kind_of_rotation_and_is_complete_after_a_shutdown
     put(&server, "d");
     server.terminate();
     assert!(server.wait_for_end().await.success());
-    for (file, key) in [(old(1), "a"), (old(2), "b"), (log.clone(), "d")] {
-        has_keys(&file, &[key]).await;
-    }
+    has_keys(&old(1), &["start", "a"]).await;
+    has_keys(&old(2), &["b"]).await;
+    has_keys(&log, &["d", "stop"]).await;
 
     // Half a line from before a crash does not spoil the next.
     fs::write(&log, "{\"time").expect("written");
     server.start_and_serve().await;
-    put(&server, "e");
     let second = async || {
         Some(
             fs::read_to_string(&log)
@@ -143,7 +146,8 @@ async fn a_full_disk_drops_lines_and_counts_them() {
     };
     let log = disk.0.join("audit.log");
     let server = start(dir.path(), &log).await;
-    let writes = overflow(&server).await;
+    let writes = overflow(&server).await + 1;
+    quorate_ok(&["role", "add", "late", "--endpoints", &server.url()]);
     says(
         &doctor(&server),
         &["cannot write its audit log: No space left", "has dropped"],
@@ -158,6 +162,10 @@ async fn a_full_disk_drops_lines_and_counts_them() {
     let is_complete = async || (all().iter().map(weight).sum::<u64>() == writes).then_some(());
     wait_for("a line or a count for every write", is_complete).await;
     assert_eq!(weight(all().last().expect("a line")), dropped(&server));
+    assert!(
+        all().iter().any(|line| line["role"] == "late"),
+        "administration has its own share"
+    );
     assert!(fs::read(&old).expect("a file").ends_with(b"\n"));
     assert!(!doctor(&server).contains("cannot write"));
 }
@@ -252,4 +260,15 @@ async fn a_server_does_not_start_without_the_audit_log_that_it_was_given() {
         refuses(server.flags(), code, &[part]).await;
         assert!(!server.data_dir.exists());
     }
+}
+
+#[test]
+fn the_two_logs_cannot_share_a_pipe() {
+    let dir = fresh_dir("audit-pipe");
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    let mut command = serve_command(Server::single(dir.path(), &["--audit-log=stdout"]).flags());
+    command.stdout(writer.try_clone().expect("a pipe")).stderr(writer);
+    let _process = Process(command.spawn().expect("it starts"));
+    let first = BufReader::new(reader).lines().next().expect("a line");
+    says(&first.expect("text"), &["cannot share"]);
 }

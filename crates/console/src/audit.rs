@@ -18,6 +18,12 @@ struct Subject {
     dry_run: bool,
     url: Option<String>,
     user: Option<String>,
+    objects: Vec<Object>,
+}
+
+#[derive(Deserialize)]
+struct Object {
+    name: Blob,
 }
 
 #[derive(Deserialize)]
@@ -52,6 +58,9 @@ fn begin_call(ctx: &Context, name: &'static str, kind: Kind, json: &dyn Fn() -> 
             (key, _) if !key.is_empty() => line.key("key", &key.0),
             _ => {}
         }
+        for object in subject.objects {
+            line.key("restore", &object.name.0);
+        }
         line.lease(subject.lease.unwrap_or_default().0.cast_signed());
         subject.to.inspect(|to| line.member(to.0));
         subject.to_revision.inspect(|to| line.value("to_revision", *to));
@@ -74,9 +83,12 @@ pub(crate) fn end(mut audit: Record, kind: Kind, result: &Result<Vec<u8>, Error>
             });
             audit.end_with_error(None);
         }
-        Err(Error::Replica(error)) => audit.end_with_error(Some(error)),
-        Err(Error::Unanswered(_)) => audit.end_as(Outcome::Unknown, Some("a member did not respond".into())),
+        Err(Error::Replica(error @ quorate_replica::Error::Store(_))) => audit.end_with_error(Some(error)),
         // These texts may quote the request.
+        Err(Error::Invalid(_)) => audit.end_as(Outcome::Failed, None),
+        // A write may have several steps, such as the batches of a revert, and fail after the first.
+        Err(_) if kind.writes() => audit.end_as(Outcome::Unknown, Some("the call returned an error".into())),
+        Err(Error::Replica(error)) => audit.end_with_error(Some(error)),
         Err(_) => audit.end_as(Outcome::Failed, None),
     }
 }

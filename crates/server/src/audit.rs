@@ -37,9 +37,9 @@ impl AuditWriter {
     ///
     /// # Errors
     /// If the file cannot be opened.
-    pub fn start(path: Option<&Path>, includes_reads: bool) -> io::Result<AuditWriter> {
+    pub fn start(path: Option<&Path>, log: AuditLog) -> io::Result<AuditWriter> {
         let output = Output::open(path)?;
-        let log = Arc::new(AuditLog::new(includes_reads));
+        let log = Arc::new(log);
         let ((stop, stopped), (running, ended)) = (mpsc::channel(), mpsc::channel());
         let queue = log.clone();
         std::thread::Builder::new()
@@ -69,13 +69,21 @@ impl Drop for AuditWriter {
 
 fn run(log: &AuditLog, mut output: Output, stopped: &mpsc::Receiver<()>) {
     let (mut is_last, mut dropped, mut warned) = (false, 0, None::<Instant>);
+    let mut start = Some(log.start_line());
     while !is_last {
         is_last = stopped.recv_timeout(POLL) != Err(RecvTimeoutError::Timeout);
-        let lines = log.take();
+        let mut lines = log.take();
+        lines.splice(..0, start.take().unwrap_or_default());
+        if is_last {
+            lines.extend(log.stop_line());
+        }
         let (mut rest, mut has_failed) = (&lines[..], false);
         while let Err(error) = output.write(&mut rest, is_last) {
             if !std::mem::replace(&mut has_failed, true) {
                 tracing::error!(%error, "cannot write the audit log; retrying");
+            }
+            if output.lost_lines > 0 {
+                log.report_lost(std::mem::take(&mut output.lost_lines));
             }
             log.report(Some(error.to_string()));
             std::thread::sleep(10 * POLL);
@@ -96,31 +104,31 @@ struct Output {
     /// `None` for standard output.
     path: Option<PathBuf>,
     file: File,
-    /// The time of the first write since the last sync.
-    unsynced_since: Option<Instant>,
+    /// Whether the file ends within a line, as it may after a crash.
+    is_torn: bool,
+    /// When the first of the lines since the last sync was written, and their number.
+    unsynced: Option<(Instant, u64)>,
+    /// Lines whose sync has failed. The system may have discarded them.
+    lost_lines: u64,
 }
 
 impl Output {
     fn open(path: Option<&Path>) -> io::Result<Output> {
+        let mut last = *b"\n";
         let file = match path {
             // This avoids the standard library's buffer and lock.
             None => io::stdout().as_fd().try_clone_to_owned()?.into(),
             Some(path) => {
                 // With read access, opening a FIFO does not wait for its reader.
                 let mut options = OpenOptions::new();
-                let mut file = options
+                let file = options
                     .read(true)
                     .append(true)
                     .create(true)
                     .mode(0o600)
                     .open(path)?;
-                // A crash may have left half a line. On a full disk the next write reports the error.
-                let mut last = *b"\n";
                 if let Some(at) = file.metadata()?.len().checked_sub(1) {
                     file.read_exact_at(&mut last, at)?;
-                }
-                if last != *b"\n" {
-                    let _ = file.write_all(b"\n");
                 }
                 file
             }
@@ -128,7 +136,9 @@ impl Output {
         Ok(Output {
             path: path.map(Path::to_owned),
             file,
-            unsynced_since: None,
+            is_torn: last != *b"\n",
+            unsynced: None,
+            lost_lines: 0,
         })
     }
 
@@ -142,14 +152,21 @@ impl Output {
                 self.send(lines)?;
             }
         }
-        if self
-            .unsynced_since
-            .take_if(|since| must_sync || since.elapsed() >= SYNC_INTERVAL)
-            .is_some()
+        if must_sync
+            || self
+                .unsynced
+                .is_some_and(|(since, _)| since.elapsed() >= SYNC_INTERVAL)
         {
-            self.file.sync_data()?;
+            self.sync()?;
         }
         Ok(())
+    }
+
+    fn sync(&mut self) -> io::Result<()> {
+        let Some((_, lines)) = self.unsynced.take() else {
+            return Ok(());
+        };
+        self.file.sync_data().inspect_err(|_| self.lost_lines += lines)
     }
 
     /// Opens the path again if it now names another file, or none.
@@ -163,21 +180,25 @@ impl Output {
             Ok(_) => {}
             Err(_) => std::thread::sleep(ROTATION),
         }
-        if self.unsynced_since.take().is_some() {
-            self.file.sync_data()?;
-        }
-        *self = Output::open(Some(path))?;
+        let next = Output::open(Some(path))?;
+        self.sync()?;
+        *self = next;
         Ok(())
     }
 
     /// A disk that runs full takes part of a line. That part is removed, because the file may be rotated before
     /// the rest fits.
     fn append(&mut self, lines: &mut &[u8]) -> io::Result<()> {
-        self.unsynced_since.get_or_insert_with(Instant::now);
+        if self.is_torn && self.file.metadata()?.len() > 0 {
+            self.file.write_all(b"\n")?;
+        }
+        self.is_torn = false;
         let all = *lines;
         let result = write_some(&mut self.file, lines);
         let written = all.len() - lines.len();
         let whole = end_of_last_line(&all[..written]).unwrap_or(0);
+        let (_, unsynced) = self.unsynced.get_or_insert_with(|| (Instant::now(), 0));
+        *unsynced += all[..whole].iter().filter(|byte| **byte == b'\n').count() as u64;
         let length = || {
             self.file
                 .metadata()

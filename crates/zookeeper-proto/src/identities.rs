@@ -19,6 +19,9 @@ const MAX_BYTES: usize = 16 << 10;
 /// A check compares each identity with each entry of an ACL.
 const MAX_IDENTITIES: usize = 32;
 
+/// How much of a `digest` name the audit log shows.
+const MAX_CLAIMED_BYTES: usize = 64;
+
 /// The secrets with which a member authenticates clients.
 #[derive(Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
@@ -88,6 +91,7 @@ impl Identities {
     }
 
     /// The identities other than the address, as `scheme:name` with commas between them. They have no hash of a password.
+    /// Anybody can claim `digest` names, so those are cut and come last.
     pub fn user(&self) -> Option<String> {
         let name = |id: &Id| {
             let mut name = &id.id[..];
@@ -97,10 +101,13 @@ impl Identities {
                 if id.id.ends_with(hash_of(name).as_bytes()) {
                     name = b"";
                 }
+                name = &name[..name.len().min(MAX_CLAIMED_BYTES)];
             }
             String::from_utf8_lossy(&[&id.scheme[..], b":", name].concat()).into_owned()
         };
-        let names = Vec::from_iter(self.0.iter().filter(|id| id.scheme != "ip").map(name));
+        let mut ids = Vec::from_iter(self.0.iter().filter(|id| id.scheme != "ip"));
+        ids.sort_by_key(|id| id.scheme == "digest");
+        let names = Vec::from_iter(ids.into_iter().map(name));
         (!names.is_empty()).then(|| names.join(","))
     }
 

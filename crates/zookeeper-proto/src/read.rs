@@ -516,7 +516,7 @@ fn first_path(read: &Read) -> Option<&[u8]> {
 }
 
 /// Hides a password's hash.
-fn masked(mut entry: AclEntry) -> AclEntry {
+pub(crate) fn masked(mut entry: AclEntry) -> AclEntry {
     if entry.id.scheme == "digest" {
         let user = entry.id.id.split(|byte| *byte == b':').next().unwrap_or_default();
         entry.id.id = [user, b":x"].concat().into();

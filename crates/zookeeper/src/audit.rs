@@ -18,6 +18,7 @@ pub(crate) fn requests(handle: &ZooKeeper, address: Option<IpAddr>, summaries: V
         let operation = Protocol::ZooKeeper.operation(summary.operation, summary.is_read);
         let mut audit = handle.audit(operation, &caller(address), |line| {
             line.user = summary.user();
+            line.text("acl", &summary.acl.join(","));
             for (action, path) in &summary.paths {
                 line.key(action, path);
             }

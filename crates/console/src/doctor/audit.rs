@@ -18,8 +18,7 @@ pub(super) fn audit(evidence: &Evidence, check: &mut Check) {
         let (name, Some(status)) = (&member.name, status) else {
             continue;
         };
-        let fix =
-            "Free space on its disk, or check the program that reads it. Requests are served meanwhile.";
+        let fix = "Check its directory and free space, or the program that reads it. Requests are served meanwhile.";
         if let Some(error) = &status.error {
             check.add(
                 Warning,
@@ -36,8 +35,8 @@ pub(super) fn audit(evidence: &Evidence, check: &mut Check) {
         if let Some(age) = status.last_drop_ms {
             let (lines, ago) = (counted(status.dropped, "line"), duration(age));
             let message = format!("The audit log of {name} has dropped {lines}, most recently {ago} ago.");
-            let fix = "Its `dropped_lines` entries show the gaps. If they recur, use a faster disk or remove \
-                       `--audit-log-reads`.";
+            let fix =
+                "Its `dropped` events show the gaps. Give it enough space, and a faster disk or reader.";
             check.add(if age < EVENT_WINDOW_MS { Warning } else { Info }, message, fix);
         }
     }
@@ -46,7 +45,7 @@ pub(super) fn audit(evidence: &Evidence, check: &mut Check) {
         let fix = "Each member records only its own clients. Set `--audit-log` on all of them.";
         check.add(Warning, format!("There is no audit log on {names}."), fix);
     }
-    check.pass("Every member writes an audit log, and has dropped no line.");
+    check.pass("Every member writes an audit log, and none has dropped a line since it started.");
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use quorate::{NodeId, Reason};
 use quorate_kv::{AlarmAction, AlarmKind, convert};
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::audit::Protocol;
+use quorate_replica::audit::{Outcome, Protocol};
 use quorate_replica::{Error, Lifecycle, MemberStatus, alarm_name};
 use tonic::{Request, Response, Status};
 
@@ -176,10 +176,10 @@ impl pb::maintenance_server::Maintenance for Api {
         let audit = self
             .handles()
             .audit(Protocol::Etcd.logged("Downgrade"), &caller, |_| ());
-        // No downgrade is ever carried out, so the line says only whether the caller might have asked for one.
-        audit
-            .end(self.handles().cluster.admit_root(&caller).await)
-            .map_err(status)?;
+        if let Err(error) = self.handles().cluster.admit_root(&caller).await {
+            return audit.end(Err(error)).map_err(status);
+        }
+        audit.end_as(Outcome::Failed, Some("there are no downgrades".into()));
         match downgrade::Asked::of(request.action, &request.version)? {
             downgrade::Asked::Target(version) => {
                 // As in etcd, a member without a leader cannot tell.

@@ -41,7 +41,8 @@ impl Cluster {
             line.text("target_user", &user);
             line.text("role", &role);
             if !key.is_empty() {
-                line.range(access, &key, &range_end);
+                line.range("permission", &key, &range_end);
+                line.text("access", access);
             }
         });
         let request = async move {
@@ -343,7 +344,7 @@ fn method_of(change: &Change) -> &'static str {
     }
 }
 
-/// What a change grants or revokes, with the range of keys. The key is empty if the change concerns no permission.
+/// The access that a change sets, with the range of keys. The key is empty if the change concerns no permission.
 fn permission_of(change: &Change) -> (&'static str, Bytes, Bytes) {
     match change {
         Change::RoleGrantPermission(grant) => {
@@ -356,7 +357,7 @@ fn permission_of(change: &Change) -> (&'static str, Bytes, Bytes) {
             };
             (access, granted.key, granted.range_end)
         }
-        Change::RoleRevokePermission(revoke) => ("revoke", revoke.key.clone(), revoke.range_end.clone()),
+        Change::RoleRevokePermission(revoke) => ("none", revoke.key.clone(), revoke.range_end.clone()),
         _ => Default::default(),
     }
 }

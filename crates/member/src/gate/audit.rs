@@ -22,7 +22,7 @@ use quorate_kv::AuthError;
 use super::Gate;
 use super::auth::Authentication;
 use crate::error::MemoryError;
-use crate::{Caller, Code, Error};
+use crate::{Caller, Code, Error, LoginError};
 
 #[doc(hidden)]
 pub use details::Details;
@@ -105,7 +105,8 @@ impl Outcome {
         match error {
             Error::Store(quorate_kv::Error::Auth(
                 AuthError::Failed | AuthError::UserEmpty | AuthError::OldRevision,
-            )) => Outcome::Denied,
+            ))
+            | Error::Login(LoginError::TooManyAttempts) => Outcome::Denied,
             Error::Memory(MemoryError::Applied(_)) => Outcome::Ok,
             Error::OutcomeUnknown(_)
             | Error::Stopped
@@ -184,8 +185,9 @@ impl Pending {
             caller: caller.clone(),
             details: Details::default(),
         });
-        // The request itself may end the token, for example by changing the password.
-        if pending.is_always_logged() {
+        // The request itself may end the token, for example by changing the password. But a member that is still
+        // starting does not know whether the token or the certificate will count.
+        if pending.is_always_logged() && auditor.auth.is_enabled() {
             pending.identify();
         }
         pending
@@ -208,36 +210,49 @@ impl Pending {
     }
 
     fn write(&mut self, outcome: Outcome, error: &dyn Fn() -> Option<Cow<'static, str>>) {
-        if outcome != Outcome::Denied && !self.is_always_logged() {
+        let is_logged = outcome == Outcome::Denied || self.is_always_logged();
+        let (protocol, is_auth_enabled) = (self.operation.protocol, self.auditor.auth.is_enabled());
+        // Every request of Consul's with a token is also a login. A client that guesses passwords need not wait for
+        // the denial, because the right one is accepted at once.
+        let has_password =
+            protocol == Protocol::Consul && is_auth_enabled && self.caller.credentials.token.is_some();
+        if !(is_logged || has_password && outcome != Outcome::Ok) {
             return;
         }
         // The member may have learned the token, or verified the password, during the request.
         self.identify();
         let Auditor { log, auth, member } = &*self.auditor;
         let details = &mut self.details;
-        if self.operation.protocol == Protocol::Consul && details.user.is_none() {
+        if has_password && details.user.is_none() {
             let token = self.caller.credentials.token.as_deref();
             details.login = token.and_then(|token| Some(token.split_once(':')?.0.to_owned()));
+        } else if !is_logged {
+            return;
         }
         // People type their password in place of their name.
         if let Some(name) = details.login.take()
             && auth.state().users().contains_key(&name)
         {
-            if outcome == Outcome::Ok && self.operation.protocol != Protocol::Consul {
+            if outcome == Outcome::Ok && !has_password {
                 details.user = Some(name);
             } else {
                 details.text("claimed_user", &name);
             }
         }
+        // Anybody can cancel a request before it is denied.
+        let may_be_permitted = details.user.is_some() || !is_auth_enabled || protocol == Protocol::ZooKeeper;
+        let is_change = !self.operation.is_read
+            && (outcome == Outcome::Ok || outcome == Outcome::Unknown && may_be_permitted);
+        let address = self.caller.address;
         let line = details.line(
             member,
-            self.caller.address,
+            address,
             self.operation,
             outcome,
             error().as_deref(),
+            is_change,
         );
-        let is_change = !self.operation.is_read && matches!(outcome, Outcome::Ok | Outcome::Unknown);
-        log.push(&line, is_change);
+        log.push(&line, (address, self.operation.name), is_change);
     }
 }
 

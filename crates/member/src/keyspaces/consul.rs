@@ -139,7 +139,7 @@ impl Consul {
         };
         audit
             .around_with(request, |line, found: &Charged<Found>| {
-                line.revision = Some(found.value.index)
+                line.value("index", found.value.index)
             })
             .await
     }

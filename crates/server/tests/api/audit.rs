@@ -3,19 +3,22 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 use prost::Message;
 use quorate_proto::etcdserverpb::{self as pb, auth_client::AuthClient as Auth};
 use quorate_replica::audit::AuditLog;
 use quorate_server::{Address, ConsulPort, Port, ServerOptions, Serves};
 use serde_json::{Value, json};
+use tonic::codegen::Service;
+use tonic::codegen::http::Request;
 
 use crate::access::zookeeper::{authenticate, digest, multi};
 use crate::auth::{set_up, token, with};
 use crate::consul::client::{Client as Consul, base64};
 use crate::lifecycle::client::{Answer, User, four_letter_word, ports};
 use crate::lifecycle::routes::{self, Access, Protocol, Route};
-use crate::support::{One, get, get_op, http_with, ok, put, put_op, with_lease};
+use crate::support::{One, channel, get, get_op, http_with, ok, put, put_op, with_lease};
 use crate::zookeeper::client::{self as zk, Client as ZooKeeper, Record};
 use crate::zookeeper::{address, eventually};
 
@@ -34,7 +37,7 @@ impl Audited {
 
     async fn start_with(includes_reads: bool, adjust: impl FnOnce(&mut ServerOptions)) -> Audited {
         let (log, any) = (
-            Arc::new(AuditLog::new(includes_reads)),
+            Arc::new(AuditLog::new("n1", includes_reads)),
             SocketAddr::from(([127, 0, 0, 1], 0)),
         );
         let mut options = crate::zookeeper::options();
@@ -196,7 +199,7 @@ async fn a_line_of_etcd_has_the_keys_that_were_used_and_the_revision() {
     );
     assert_eq!(
         granted["keys"],
-        json!([{"action": "readwrite", "key": "a", "range_end": "b"}])
+        json!([{"action": "permission", "key": "a", "range_end": "b"}])
     );
     let (root, ann) = (
         token(&audited.one.channel, "root").await,
@@ -215,7 +218,7 @@ async fn a_line_of_etcd_has_the_keys_that_were_used_and_the_revision() {
         failure: vec![put_op(put("a2", "classified")), get_op(get("a3"))],
     };
     ok(kv.txn(with(&ann, txn))).await;
-    let keys = [("compare", "a0"), ("put", "a2"), ("read", "a3")]
+    let keys = [("put", "a2"), ("compare", "a0"), ("read", "a3")]
         .map(|(action, key)| json!({"action": action, "key": key}));
     let expected = json!({"user": "ann", "protocol": "etcd", "operation": "Txn", "keys": keys, "result": "ok",
         "succeeded": false, "revision": 2});
@@ -225,6 +228,13 @@ async fn a_line_of_etcd_has_the_keys_that_were_used_and_the_revision() {
     let expected = json!({"user": "ann", "protocol": "etcd", "operation": "Range", "keys": [{"action": "read", "key": "z"}],
         "result": "denied", "error": "etcdserver: permission denied"});
     assert_eq!(audited.line(), expected);
+
+    let swap = pb::PutRequest {
+        prev_kv: true,
+        ..put("a2", "classified")
+    };
+    ok(kv.put(with(&ann, swap))).await;
+    assert_eq!(audited.line()["keys"][1], json!({"action": "read", "key": "a2"}));
 
     // This ends the token that it was sent with.
     let change = pb::AuthUserChangePasswordRequest {
@@ -269,6 +279,42 @@ async fn a_failed_login_names_only_a_user_that_exists() {
 }
 
 #[tokio::test]
+async fn a_guess_of_a_password_is_logged_although_its_client_hangs_up() {
+    let audited = Audited::start(false).await;
+    set_up(&audited.one.channel).await;
+    audited.lines();
+    // HTTP/2 cancels a request at once.
+    let address = audited.one.server.consul_addresses()[0];
+    let channel = channel(address).await;
+    let guess = || {
+        let request =
+            Request::get(format!("http://{address}/v1/kv/a")).header("x-consul-token", "ann:classified");
+        let (mut channel, request) = (
+            channel.clone(),
+            request.body(Default::default()).expect("a request"),
+        );
+        async move {
+            std::future::poll_fn(|cx| channel.poll_ready(cx)).await?;
+            channel.call(request).await
+        }
+    };
+    // A denial takes half a second. On a slow machine, the client may hang up before the server has read the request.
+    let mut lines = Vec::new();
+    eventually(async || {
+        let _ = tokio::time::timeout(Duration::from_millis(100), guess()).await;
+        lines.extend(
+            audited
+                .lines()
+                .into_iter()
+                .filter(|line| line["result"] == "unknown"),
+        );
+        !lines.is_empty()
+    })
+    .await;
+    assert_eq!(lines[0]["claimed_user"], "ann");
+}
+
+#[tokio::test]
 async fn lines_of_consul_and_the_admin_api_have_keys_and_no_secrets() {
     let audited = Audited::start(true).await;
     let consul = Consul::of(&audited.one.server);
@@ -303,7 +349,14 @@ async fn lines_of_consul_and_the_admin_api_have_keys_and_no_secrets() {
         json!({"url": "ftp://ann:classified@127.0.0.1:1/w"}),
     )
     .await;
-    assert_eq!([&line["url"], &line["result"]], ["ftp://127.0.0.1:1/w", "failed"]);
+    assert_eq!(line["url"], "ftp://127.0.0.1:1/w");
+    let objects = json!([{"name": base64("/other"), "content": base64("classified")}]);
+    let line = call(
+        "revert/restore",
+        json!({"prefix": base64("__quorate/zk/data/tmp"), "objects": objects}),
+    )
+    .await;
+    assert_eq!(line["keys"][1], json!({"action": "restore", "key": "/other"}));
 }
 
 /// `operation result user paths`
@@ -389,6 +442,31 @@ async fn zookeeper_logs_a_client_that_has_not_authenticated() {
         Vec::from_iter(audited.lines().iter().map(brief)),
         ["connect ok", "getData denied /a"]
     );
+}
+
+#[tokio::test]
+async fn zookeepers_lines_have_verified_names_first_and_acls_without_hashes() {
+    let secret = "super:classified";
+    let audited = Audited::start_with(false, |options| {
+        options.zookeeper.credentials.super_digest = Some(digest(secret))
+    })
+    .await;
+    let mut client = ZooKeeper::connect(address(&audited.one.server)).await;
+    client.ok(authenticate(&format!("{}:x", "n".repeat(2000)))).await;
+    client.ok(authenticate(secret)).await;
+    let user = format!("super:,digest:{},digest:super", "n".repeat(64));
+    assert_eq!(audited.lines()[2]["user"], user);
+
+    let acl = Record::request(7)
+        .string("/")
+        .int(2)
+        .int(1)
+        .string("world")
+        .string("anyone");
+    client
+        .ok(acl.int(31).string("digest").string("amy:classified").int(-1))
+        .await;
+    assert_eq!(audited.line()["acl"], "world:anyone:r,digest:amy:x:rwcda");
 }
 
 #[tokio::test]

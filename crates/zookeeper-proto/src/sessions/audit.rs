@@ -2,13 +2,17 @@
 //! [`Config::audit`](super::Config::audit) asks for it.
 
 use bytes::Bytes;
-use quorate_kv::zookeeper::{ErrorCode, Failure, Op, OpResult};
+use quorate_kv::zookeeper::{AclEntry, ErrorCode, Failure, Id, Op, OpResult};
 
 use super::Sessions;
 use crate::ConnectionId;
 use crate::connection::{Connection, Phase};
 use crate::identities::Identities;
+use crate::read::masked;
 use crate::wire::{Body, Local, Read, Shape};
+
+/// More do not fit into a field of the log.
+const MAX_ACL_ENTRIES: usize = 256;
 
 /// Which requests are summarized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -44,6 +48,8 @@ pub struct Summary {
     pub is_read: bool,
     /// Each path, with what the request does there.
     pub paths: Vec<(&'static str, Bytes)>,
+    /// The entries that `setACL` sets, as `scheme:id:permissions` without the hashes of passwords.
+    pub acl: Vec<String>,
     pub ending: Ending,
     identities: Identities,
 }
@@ -145,6 +151,7 @@ fn summary(connection: &Connection, audit: Audit, body: Option<&Body>, ending: E
         operation: body.map_or("connect", |body| describe(body, &mut paths)),
         is_read,
         paths,
+        acl: body.map_or_else(Vec::new, new_acl),
         ending,
         identities: connection.identities.clone(),
     })
@@ -178,6 +185,33 @@ fn describe(body: &Body, paths: &mut Paths) -> &'static str {
         Body::Local(Local::WhoAmI) => "whoAmI",
         Body::Local(Local::Refused(_) | Local::Unknown(_)) => "invalid",
     }
+}
+
+fn new_acl(body: &Body) -> Vec<String> {
+    let Body::Write(ops, _) = body else {
+        return Vec::new();
+    };
+    let entries = ops.iter().flat_map(|op| match op {
+        Op::SetAcl { acl, .. } => &acl[..],
+        _ => &[],
+    });
+    let describe = |entry: AclEntry| {
+        let letters = "rwcda"
+            .char_indices()
+            .filter(|(bit, _)| entry.permissions >> bit & 1 == 1);
+        // Clients put anything into the ID of an `auth` entry, and a digest without a hash may be a password.
+        let is_name =
+            entry.id.scheme != "auth" && (entry.id.scheme != "digest" || entry.id.id.contains(&b':'));
+        let letters = String::from_iter(letters.map(|(_, letter)| letter));
+        let Id { scheme, id } = masked(entry).id;
+        let id = if is_name { &id[..] } else { b"" };
+        format!(
+            "{}:{}:{letters}",
+            String::from_utf8_lossy(&scheme),
+            String::from_utf8_lossy(id)
+        )
+    };
+    entries.take(MAX_ACL_ENTRIES).cloned().map(describe).collect()
 }
 
 fn describe_write(op: &Op) -> (&'static str, Bytes) {

@@ -15,6 +15,8 @@ use super::{Operation, Outcome};
 const MAX_TEXT_BYTES: usize = 1024;
 /// The keys that would follow this many bytes of a line are only counted.
 const MAX_LINE_BYTES: usize = 64 << 10;
+/// The same for a change. The 128 operations of a transaction fit, whatever their keys are.
+const MAX_CHANGE_BYTES: usize = 1 << 20;
 
 /// The parts of a line that depend on the request. They must contain no value, password or token.
 #[derive(Default)]
@@ -39,6 +41,14 @@ struct Key {
     key: Bytes,
     range_end: Bytes,
     branch: Option<bool>,
+}
+
+impl Key {
+    fn is_written(&self) -> bool {
+        !["compare", "read", "check", "get"]
+            .iter()
+            .any(|verb| self.action.starts_with(verb))
+    }
 }
 
 impl Details {
@@ -85,8 +95,10 @@ impl Details {
     pub fn urls(&mut self, urls: &[String]) {
         let public = urls.iter().map(|url| {
             let (scheme, rest) = url.split_at(url.find("://").map_or(0, |at| at + 3));
-            let rest = rest.rsplit('@').next().unwrap_or_default();
-            format!("{scheme}{}", rest.split(['?', '#']).next().unwrap_or_default())
+            let (path, query) = rest.split_once(['?', '#']).unwrap_or((rest, ""));
+            // Either side of such an `@` may be a secret.
+            let path = if query.contains('@') { "" } else { path };
+            format!("{scheme}{}", path.rsplit('@').next().unwrap_or_default())
         });
         self.text("url", &Vec::from_iter(public).join(","));
     }
@@ -98,9 +110,9 @@ impl Details {
         operation: Operation,
         outcome: Outcome,
         error: Option<&str>,
+        is_change: bool,
     ) -> Vec<u8> {
-        let mut out = begin_line();
-        put_text(&mut out, "member", member.as_bytes());
+        let mut out = begin_line(member);
         if let Some(user) = &self.user {
             put_text(&mut out, "user", user.as_bytes());
         }
@@ -113,7 +125,14 @@ impl Details {
         }
         put_text(&mut out, "protocol", operation.protocol.name().as_bytes());
         put_text(&mut out, "operation", operation.name.as_bytes());
-        self.put_keys(&mut out);
+        self.put_keys(
+            &mut out,
+            if is_change {
+                MAX_CHANGE_BYTES
+            } else {
+                MAX_LINE_BYTES
+            },
+        );
         out.extend(&self.fields);
         put_text(&mut out, "result", outcome.name().as_bytes());
         if let Some(error) = error {
@@ -129,15 +148,20 @@ impl Details {
         out
     }
 
-    fn put_keys(&self, out: &mut Vec<u8>) {
+    /// Written keys come first, so that others cannot push them out of the line.
+    fn put_keys(&self, out: &mut Vec<u8>, max_bytes: usize) {
         let is_used = |key: &&Key| {
             key.branch
                 .zip(self.succeeded)
                 .is_none_or(|(needed, was)| needed == was)
         };
-        let mut keys = self.keys.iter().filter(is_used);
+        let used = self.keys.iter().filter(is_used);
+        let mut keys = used
+            .clone()
+            .filter(|key| key.is_written())
+            .chain(used.filter(|key| !key.is_written()));
         let mut is_first = true;
-        while out.len() < MAX_LINE_BYTES
+        while out.len() < max_bytes
             && let Some(key) = keys.next()
         {
             out.extend_from_slice(if is_first { b",\"keys\":[" } else { b"," });
@@ -160,19 +184,23 @@ impl Details {
     }
 }
 
-/// The line that stands for `count` lines that were dropped.
-pub(super) fn dropped_line(count: u64) -> Vec<u8> {
-    let mut out = begin_line();
-    put_raw(&mut out, "dropped_lines", count);
+/// A line about the log itself.
+pub(super) fn own_line(member: &str, event: &str, field: Option<(&str, serde_json::Value)>) -> Vec<u8> {
+    let mut out = begin_line(member);
+    put_text(&mut out, "event", event.as_bytes());
+    if let Some((name, value)) = field {
+        put_raw(&mut out, name, value);
+    }
     out.extend(b"}\n");
     out
 }
 
-fn begin_line() -> Vec<u8> {
+fn begin_line(member: &str) -> Vec<u8> {
     // The formatter refuses times before 1970.
     let time = humantime::format_rfc3339_micros(quorate_env::wall_clock().max(UNIX_EPOCH));
     let mut out = Vec::with_capacity(384);
     write!(out, "{{\"time\":\"{time}\"").expect("a vector grows");
+    put_text(&mut out, "member", member.as_bytes());
     out
 }
 
@@ -229,7 +257,7 @@ mod tests {
     use super::*;
 
     fn parsed(details: &Details) -> Value {
-        let line = details.line("n1", None, Protocol::Etcd.logged("Txn"), Outcome::Ok, None);
+        let line = details.line("n1", None, Protocol::Etcd.logged("Txn"), Outcome::Ok, None, false);
         let (last, text) = line.split_last().unwrap();
         assert!(*last == b'\n' && text.iter().all(|byte| (b' '..=b'~').contains(byte)));
         serde_json::from_slice(text).unwrap()
@@ -253,10 +281,12 @@ mod tests {
     #[test]
     fn what_is_cut_is_counted() {
         let (mut details, key) = (Details::default(), Bytes::from(format!("a{}", "é".repeat(600))));
-        (0..1000).for_each(|_| details.key("put", &key));
+        (0..999).for_each(|_| details.key("compare", &key));
+        details.key("put", &key);
         let line = parsed(&details);
         let keys = line["keys"].as_array().unwrap();
         assert_eq!(keys[0]["key"], format!("a{}", "é".repeat(511)));
+        assert_eq!(keys[0]["action"], "put");
         assert_eq!(keys[0]["key_bytes"], 1201);
         assert!(keys.len() < 30);
         assert_eq!(line["omitted_keys"], 1000 - keys.len());
@@ -268,7 +298,8 @@ mod tests {
         details.urls(&[
             "https://ann:p@/ss@host:1/path?token=x".into(),
             "ann:pass@host".into(),
+            "s3://h?token=a@b".into(),
         ]);
-        assert_eq!(parsed(&details)["url"], "https://host:1/path,host");
+        assert_eq!(parsed(&details)["url"], "https://host:1/path,host,s3://");
     }
 }

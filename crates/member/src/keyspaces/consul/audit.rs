@@ -2,7 +2,7 @@
 //! enough to renew or destroy it.
 
 use quorate_kv::consul::catalog::{self, Id};
-use quorate_kv::consul::{Op, Query, TxnResult, Verb};
+use quorate_kv::consul::{Op, Query, TxnResult};
 
 use super::Charged;
 use crate::gate::audit::{Details, Protocol, Record};
@@ -29,7 +29,7 @@ pub(super) fn txn(consul: &Consul, caller: &Caller, ops: &[Op]) -> Record {
     };
     consul.audit(operation, caller, |line| {
         for op in ops {
-            line.key(Verb::ALL[op.verb as usize].1, &op.key);
+            line.key(op.verb.name(), &op.key);
         }
     })
 }

@@ -55,7 +55,7 @@ impl Consul {
         let read = move |state: State<'_>, known, limit: &mut Limit| state.catalog(&query, known, limit);
         let request = self.read_blocking(caller, rows, options, read, |listing| listing.index, |_, _| ());
         audit
-            .around_with(request, |line, found| line.revision = Some(found.value.index))
+            .around_with(request, |line, found| line.value("index", found.value.index))
             .await
     }
 

@@ -1,13 +1,37 @@
-//! Describes etcd's transactions and the results of its writes for the audit log.
+//! Describes etcd's requests for keys, and the results of its writes, for the audit log.
 
-use quorate_kv::{Applied, RangeRequest, RequestOp, Response, TxnRequest};
+use quorate_kv::{Applied, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, Response, TxnRequest};
 
 use crate::gate::audit::Details;
 
 pub(super) fn range(details: &mut Details, range: &RangeRequest) {
-    details.range("read", &range.key, &range.range_end);
+    read(details, range);
     if range.revision > 0 {
         details.value("at_revision", range.revision);
+    }
+}
+
+fn read(details: &mut Details, range: &RangeRequest) {
+    let action = if range.keys_only || range.count_only {
+        "read-keys"
+    } else {
+        "read"
+    };
+    details.range(action, &range.key, &range.range_end);
+}
+
+/// A write that returns the previous value also reads it.
+pub(super) fn put(details: &mut Details, put: &PutRequest) {
+    details.key("put", &put.key);
+    if put.prev_kv {
+        details.key("read", &put.key);
+    }
+}
+
+pub(super) fn delete(details: &mut Details, delete: &DeleteRangeRequest) {
+    details.range("delete", &delete.key, &delete.range_end);
+    if delete.prev_kv {
+        details.range("read", &delete.key, &delete.range_end);
     }
 }
 
@@ -29,9 +53,9 @@ fn comparisons(details: &mut Details, txn: &TxnRequest) {
 fn operations(details: &mut Details, ops: &[RequestOp]) {
     for op in ops {
         match op {
-            RequestOp::Range(range) => details.range("read", &range.key, &range.range_end),
-            RequestOp::Put(put) => details.key("put", &put.key),
-            RequestOp::DeleteRange(delete) => details.range("delete", &delete.key, &delete.range_end),
+            RequestOp::Range(range) => read(details, range),
+            RequestOp::Put(put) => self::put(details, put),
+            RequestOp::DeleteRange(delete) => self::delete(details, delete),
             RequestOp::Txn(nested) => {
                 comparisons(details, nested);
                 operations(details, &nested.success);

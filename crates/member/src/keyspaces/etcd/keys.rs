@@ -140,7 +140,7 @@ impl Etcd {
     /// See [`Error`]. After [`Error::OutcomeUnknown`] the key may have been written.
     pub async fn put(&self, caller: &Caller, put: PutRequest) -> Result<PutResponse, Error> {
         let mut audit = self.audit(Protocol::Etcd.logged("Put"), caller, |line| {
-            line.key("put", &put.key);
+            describe::put(line, &put);
             line.lease(put.lease);
         });
         let request = async {
@@ -185,7 +185,7 @@ impl Etcd {
         delete: DeleteRangeRequest,
     ) -> Result<Answer<DeleteRangeResponse>, Error> {
         let mut audit = self.audit(Protocol::Etcd.logged("DeleteRange"), caller, |line| {
-            line.range("delete", &delete.key, &delete.range_end)
+            describe::delete(line, &delete)
         });
         let request = async {
             let permit = self.gate.admit(caller).await?;
