@@ -23,13 +23,9 @@ type Manifests = BTreeMap<u64, Option<Manifest>>;
 pub async fn timelines_of_cluster(store: &impl Store, cluster: u64) -> Result<Vec<u64>, Error> {
     match search(store, cluster, None).await? {
         // The readable timelines may be older than one that needs another key.
-        (found, Some(unreadable)) if found.is_empty() || lacks_key(&unreadable) => Err(unreadable),
+        (found, Some(unreadable)) if found.is_empty() || unreadable.lacks_key() => Err(unreadable),
         (found, _) => Ok(found),
     }
-}
-
-fn lacks_key(error: &Error) -> bool {
-    matches!(error, Error::NoKey { .. } | Error::WrongKey { .. })
 }
 
 /// The timelines that a history without any timeline has abandoned.
@@ -64,7 +60,7 @@ async fn search(
         match Manifest::read(store, id).await {
             Ok(manifest) => _ = all.insert(id, manifest),
             Err(error @ Error::Io(_)) => return Err(error),
-            Err(_) if unreadable.as_ref().is_some_and(lacks_key) => {}
+            Err(_) if unreadable.as_ref().is_some_and(Error::lacks_key) => {}
             Err(error) => unreadable = Some(error),
         }
     }

@@ -2,11 +2,14 @@
 //!
 //! A timeline has one key or none, and its manifest says which. A writer with another key starts a new timeline, so
 //! the old key is needed only until the old timeline has expired.
+//!
+//! A missing key never turns encryption off. A writer does not write clear text while the archive has a timeline that
+//! it cannot decrypt, while another member encrypts, or in a cluster that was restored from an encrypted timeline.
 
 use bytes::Bytes;
 
-use crate::manifest::Manifest;
-use crate::{Error, Store, names};
+use crate::manifest::{Head, Manifest, Parent};
+use crate::{Error, Member, Store, names};
 
 /// Every encrypted object begins with this, and no other object does.
 pub const ENCRYPTED_PREFIX: &[u8] = b"age-encryption.org/";
@@ -15,6 +18,11 @@ pub const ENCRYPTED_PREFIX: &[u8] = b"age-encryption.org/";
 pub trait Cipher: Sync {
     /// The ID of the key that encrypts.
     fn key(&self) -> &str;
+
+    /// False if the operator has turned encryption off. The cipher then only decrypts earlier timelines.
+    fn encrypts(&self) -> bool {
+        true
+    }
 
     /// Whether a restore may use objects that are not encrypted, and so not authenticated.
     fn accepts_unencrypted(&self) -> bool;
@@ -66,11 +74,45 @@ pub enum Extent {
 
 /// The ID of the key with which a store encrypts. Empty if it does not.
 pub(crate) fn key(store: &impl Store) -> &str {
-    store.cipher().map_or("", Cipher::key)
+    for_writing(store).map_or("", Cipher::key)
+}
+
+/// The cipher for new objects.
+pub(crate) fn for_writing(store: &impl Store) -> Option<&dyn Cipher> {
+    store.cipher().filter(|cipher| cipher.encrypts())
+}
+
+/// Refuses clear text while another member encrypts. The archive cannot show that before this member has led, or if
+/// the members do not share it.
+pub(crate) fn check_peers(store: &impl Store, member: &impl Member) -> Result<(), Error> {
+    match member.encrypting_peer() {
+        Some((member, key)) if for_writing(store).is_none() => Err(Error::PeerEncrypts { member, key }),
+        _ => Ok(()),
+    }
+}
+
+/// Refuses clear text in a cluster that was restored from an encrypted timeline, which may be in another archive.
+pub(crate) fn check_origin(store: &impl Store, member: &impl Member, origin: &Parent) -> Result<(), Error> {
+    if origin.is_encrypted && for_writing(store).is_none() && !member.is_encryption_off() {
+        return Err(Error::OriginEncrypted(origin.timeline));
+    }
+    Ok(())
+}
+
+/// Keeps a writer without keys from overlooking an encrypted timeline whose manifest is lost.
+pub(crate) async fn check_orphan(store: &impl Store, timeline: u64) -> Result<(), Error> {
+    if store.cipher().is_some() {
+        return Ok(());
+    }
+    match Head::find(store, timeline).await {
+        // It may be another user's timeline of format 1.
+        Ok(_) | Err(Error::Denied(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 pub(crate) async fn write(store: &impl Store, path: &str, content: Bytes) -> Result<(), Error> {
-    let encrypted = store.cipher().map(|cipher| cipher.encrypt(path, &content));
+    let encrypted = for_writing(store).map(|cipher| cipher.encrypt(path, &content));
     store.put(path, encrypted.unwrap_or(content)).await
 }
 
@@ -101,3 +143,6 @@ async fn has_key(store: &impl Store, timeline: u64) -> Result<bool, Error> {
         Err(error) => Err(error),
     }
 }
+
+#[cfg(test)]
+mod tests;

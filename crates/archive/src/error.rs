@@ -153,12 +153,34 @@ pub enum Error {
          trust it, add --allow-unencrypted"
     )]
     Unencrypted(u64),
+    /// The writer would write clear text, although another member encrypts.
+    #[error(
+        "refusing to write the backup in clear text, because {member} encrypts it with the key {key}...: give \
+         all members that --backup-key-file or, to turn encryption off, --backup-unencrypted"
+    )]
+    PeerEncrypts {
+        /// The other member's name.
+        member: String,
+        /// The beginning of its public key.
+        key: String,
+    },
+    /// The writer would write clear text, although the cluster was restored from this encrypted timeline.
+    #[error(
+        "refusing to write the backup in clear text, because this cluster was restored from the encrypted \
+         timeline {0:016x}: give all members a --backup-key-file or, to turn encryption off, --backup-unencrypted"
+    )]
+    OriginEncrypted(u64),
 }
 
 impl Error {
     /// Wraps an error of the store, the member or a local file.
     pub fn io(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
         Error::Io(error.into())
+    }
+
+    /// Whether a key that was not given would resolve the error.
+    pub(crate) fn lacks_key(&self) -> bool {
+        matches!(self, Error::NoKey(_) | Error::WrongKey { .. })
     }
 
     /// The object, if the error is that its content is not what was written.

@@ -148,6 +148,12 @@ impl Plan {
         self.has_unencrypted_snapshot
     }
 
+    /// The timeline for which [`fetch`](Plan::fetch) would refuse the plan, because it cannot be authenticated.
+    #[doc(hidden)]
+    pub fn untrusted_timeline(&self, store: &impl Store) -> Option<u64> {
+        self.unencrypted.filter(|_| !accepts_unencrypted(store))
+    }
+
     /// The revision of the snapshot to start from.
     pub fn first_revision(&self) -> i64 {
         self.snapshot.revision
@@ -178,8 +184,8 @@ impl Plan {
         store: &impl Store,
         mut keep: impl FnMut(Entry) -> Result<(), Error>,
     ) -> Result<Replay, Error> {
-        let accepts_unencrypted = store.cipher().is_none_or(|it| it.accepts_unencrypted());
-        if let Some(timeline) = self.unencrypted.filter(|_| !accepts_unencrypted) {
+        let accepts_unencrypted = accepts_unencrypted(store);
+        if let Some(timeline) = self.untrusted_timeline(store) {
             return Err(Error::Unencrypted(timeline));
         }
         let (mut index, mut revision) = (self.snapshot.at.index, self.snapshot.revision);
@@ -296,6 +302,10 @@ impl Cut {
         entries.truncate(earlier);
         Ok(ends)
     }
+}
+
+fn accepts_unencrypted(store: &impl Store) -> bool {
+    store.cipher().is_none_or(|it| it.accepts_unencrypted())
 }
 
 fn interrupted(cause: Error, revision: i64) -> Error {

@@ -57,7 +57,7 @@ pub use piece::Entry;
 pub use prune::delete_timeline;
 pub use replay::{Proof, Replay};
 pub use store::{Object, Store};
-pub use timeline::{Span, Timeline, lineage, timelines};
+pub use timeline::{Span, Timeline, lineage, readable_timelines, timelines};
 pub use writer::{Limits, Writer};
 
 /// A time in milliseconds since 1970.

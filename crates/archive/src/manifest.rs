@@ -30,7 +30,7 @@ pub enum Cause {
     Gap = 3,
     /// The parent has format 1.
     Upgraded = 4,
-    /// The parent is encrypted with another key, or not at all.
+    /// Encryption was turned on or off, or the key has changed.
     Rekeyed = 5,
 }
 
@@ -63,6 +63,10 @@ pub struct Parent {
     /// All of the parent is proven to be in the child's history.
     #[prost(bool, tag = "6")]
     pub(crate) is_prefix: bool,
+    /// The cluster was restored from the parent, which is encrypted. Version 0.3.0 does not record this.
+    #[doc(hidden)]
+    #[prost(bool, tag = "7")]
+    pub is_encrypted: bool,
 }
 
 impl Parent {
@@ -207,7 +211,7 @@ impl Manifest {
 
     pub(crate) async fn write(&self, store: &impl Store) -> Result<(), Error> {
         let path = names::path(self.id, MANIFEST);
-        let outer = store.cipher().map(|cipher| Manifest {
+        let outer = encryption::for_writing(store).map(|cipher| Manifest {
             format: ENCRYPTED_FORMAT,
             encrypted: cipher.encrypt(&path, &seal(self)),
             ..Manifest::new(self.id)

@@ -118,6 +118,16 @@ pub trait Member {
     /// The timeline from which this cluster was restored, if the member knows.
     fn restored_from(&self) -> Option<Parent>;
 
+    /// The name of another member that encrypts the backup when it leads, and the ID of its key.
+    fn encrypting_peer(&self) -> Option<(String, String)> {
+        None
+    }
+
+    /// Whether the operator has explicitly turned encryption off, as opposed to giving no key.
+    fn is_encryption_off(&self) -> bool {
+        false
+    }
+
     /// The last position that this member reported, or that a leader of its cluster passed on since it
     /// started.
     fn position(&self) -> Option<Position>;

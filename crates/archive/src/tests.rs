@@ -13,11 +13,13 @@ use crate::names::{CHECKS, Check, PIECES, Piece, SNAPSHOTS, Snapshot};
 
 /// Everything about an entry has its index as its time, by the writer's clock and by the store's.
 #[derive(Default)]
-struct Archive {
-    objects: RefCell<BTreeMap<String, (Bytes, i64)>>,
-    has_key: bool,
+pub(crate) struct Archive {
+    pub objects: RefCell<BTreeMap<String, (Bytes, i64)>>,
+    pub has_key: bool,
+    /// The key only decrypts.
+    pub is_off: bool,
     /// Only the headers of the snapshots are authentic.
-    has_modified_snapshots: bool,
+    pub has_modified_snapshots: bool,
 }
 
 impl Store for Archive {
@@ -47,7 +49,11 @@ impl Store for Archive {
         Ok(())
     }
     fn cipher(&self) -> Option<&dyn Cipher> {
-        self.has_key.then_some(&Prefix)
+        self.has_key.then_some(if self.is_off {
+            &Prefix { is_off: true }
+        } else {
+            &Prefix { is_off: false }
+        })
     }
     async fn authenticate_snapshot(&self, path: &str, _: u64, extent: Extent) -> Result<(), Error> {
         if !self.has_key || (self.has_modified_snapshots && extent == Extent::Whole) {
@@ -58,9 +64,14 @@ impl Store for Archive {
 }
 
 /// Only marks objects as encrypted.
-struct Prefix;
+struct Prefix {
+    is_off: bool,
+}
 
 impl Cipher for Prefix {
+    fn encrypts(&self) -> bool {
+        !self.is_off
+    }
     fn key(&self) -> &str {
         "key"
     }
@@ -75,13 +86,13 @@ impl Cipher for Prefix {
     }
 }
 
-fn done<T>(future: impl Future<Output = T>) -> T {
+pub(crate) fn done<T>(future: impl Future<Output = T>) -> T {
     future.now_or_never().expect("memory does not wait")
 }
 
 impl Archive {
     /// Writes a timeline with a piece and a state hash per entry. Returns it as the parent of one that continues it.
-    fn add(
+    pub fn add(
         &self,
         timeline: u64,
         parent: Option<&Parent>,
@@ -128,7 +139,7 @@ impl Archive {
         }
     }
 
-    fn lose(&self, timeline: u64, name: &str) {
+    pub fn lose(&self, timeline: u64, name: &str) {
         let prefix = names::path(timeline, name);
         self.objects
             .borrow_mut()
@@ -136,7 +147,7 @@ impl Archive {
     }
 
     /// In the order of their IDs.
-    fn timelines(&self) -> Vec<Timeline> {
+    pub fn timelines(&self) -> Vec<Timeline> {
         let mut all = done(timelines(self)).unwrap();
         all.sort_by_key(Timeline::id);
         all

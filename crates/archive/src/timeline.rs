@@ -7,7 +7,7 @@ use crate::listing::Listing;
 use crate::manifest::{Cause, HEAD, MANIFEST, Manifest, Parent};
 use crate::names::{self, Piece, Point, SNAPSHOTS, Snapshot};
 use crate::run::{Run, runs_by_hash, runs_by_index};
-use crate::{Error, Millis, Store};
+use crate::{Error, Millis, Store, encryption};
 
 /// Revisions and times that can all be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -53,6 +53,26 @@ pub async fn timelines(store: &impl Store) -> Result<Vec<Timeline>, Error> {
     read_timelines(store, Scope::All).await
 }
 
+/// Like [`timelines`], but leaves out those whose key the store lacks. Also returns the error for each of these.
+///
+/// # Errors
+/// As [`timelines`].
+#[doc(hidden)]
+pub async fn readable_timelines(store: &impl Store) -> Result<(Vec<Timeline>, Vec<Error>), Error> {
+    let readable = read_timelines(store, Scope::Readable).await?;
+    let mut locked = Vec::new();
+    for id in timeline_ids(store).await? {
+        if readable.iter().all(|it| it.id != id) {
+            match Manifest::read(store, id).await {
+                Ok(_) | Err(Error::Damaged(_)) => {}
+                Err(error) if error.lacks_key() => locked.push(error),
+                Err(error) => return Err(error),
+            }
+        }
+    }
+    Ok((readable, locked))
+}
+
 /// The timeline `id` and those that it builds on, without reading any other. If it can restore nothing, all
 /// timelines.
 ///
@@ -70,6 +90,8 @@ pub async fn lineage(store: &impl Store, id: u64) -> Result<Vec<Timeline>, Error
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Scope {
     All,
+    /// All whose key the store has.
+    Readable,
     History(u64),
     Lineage(u64),
 }
@@ -103,7 +125,7 @@ async fn read_manifests(
 ) -> Result<BTreeMap<u64, (Option<Manifest>, Vec<String>)>, Error> {
     let mut ids: Vec<u64> = match scope {
         Scope::Lineage(id) => vec![id],
-        Scope::All | Scope::History(_) => timeline_ids(store).await?,
+        Scope::All | Scope::Readable | Scope::History(_) => timeline_ids(store).await?,
     };
     let mut found = BTreeMap::new();
     while let Some(id) = ids.pop() {
@@ -113,18 +135,26 @@ async fn read_manifests(
             // A writer could not continue such a timeline, and must not be stopped by another cluster's.
             Err(Error::Format { .. } | Error::Denied(_)) if matches!(scope, Scope::History(_)) => continue,
             // A timeline with a snapshot of its own can be restored without its ancestors' keys.
-            Err(Error::WrongKey { .. }) if matches!(scope, Scope::Lineage(named) if named != id) => continue,
+            Err(error) if error.lacks_key() && matches!(scope, Scope::Lineage(named) if named != id) => {
+                continue;
+            }
+            Err(error) if error.lacks_key() && scope == Scope::Readable => continue,
             Err(error) => return Err(error),
         };
         match scope {
             // In format 1, the folder is named after the history.
-            Scope::History(history) if history != manifest.as_ref().map_or(id, |it| it.history) => continue,
+            Scope::History(history) if history != manifest.as_ref().map_or(id, |it| it.history) => {
+                if manifest.is_none() {
+                    encryption::check_orphan(store, id).await?;
+                }
+                continue;
+            }
             Scope::Lineage(_) => {
                 let parent = manifest.as_ref().and_then(|manifest| manifest.parent.as_ref());
                 let parent = parent.filter(|it| it.index > 0 && !found.contains_key(&it.timeline));
                 ids.extend(parent.map(|parent| parent.timeline));
             }
-            Scope::All | Scope::History(_) => {}
+            Scope::All | Scope::Readable | Scope::History(_) => {}
         }
         found.insert(id, (manifest, damaged));
     }

@@ -212,6 +212,10 @@ impl<'a, S: Store, M: Member> Writer<'a, S, M> {
                     if !matches!(error, Error::Io(_) | Error::Denied(_)) {
                         self.appender.session = None;
                     }
+                    // A snapshot in clear text must not be completed.
+                    if matches!(error, Error::PeerEncrypts { .. }) {
+                        self.background.job = None;
+                    }
                     member.report(Report::Failed(error));
                     false
                 }
@@ -245,6 +249,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
     /// Returns a new job if `is_idle`, and whether the next round should follow at once.
     async fn round(&mut self, is_idle: bool) -> Result<(Option<Job<'a>>, bool), Error> {
         let (store, member) = (self.store, self.member);
+        encryption::check_peers(store, member)?;
         self.mark_clock_step().await;
         if let Some(session) = &self.session
             && Head::read(store, session.position.timeline).await? != session.head
@@ -340,6 +345,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
 
     async fn append_last(&mut self) -> Result<(), Error> {
         let (store, member) = (self.store, self.member);
+        encryption::check_peers(store, member)?;
         let Some(session) = &mut self.session else {
             let archived = member.position().map_or(0, |position| position.tip.index);
             return if archived < member.applied() {
@@ -363,6 +369,10 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
         let done = match result {
             Ok(done) => done,
             Err(error) => {
+                // An audit has found an encrypted timeline. The takeover refuses to write beside it.
+                if matches!(error, Error::NoKey(_)) {
+                    self.session = None;
+                }
                 self.next_job = now + JOB_RETRY;
                 // An audit that keeps failing must leave turns for snapshots and state hashes.
                 self.next_audit = self.next_audit.max(now + AUDIT_RETRY);
@@ -501,7 +511,7 @@ async fn write_head(store: &impl Store, session: &mut Session, time: Millis) -> 
     if let Some(path) = session.snapshot.map(|snapshot| snapshot.path()) {
         let snapshots = store.list(&names::path(timeline, SNAPSHOTS)).await?;
         // The size of an encrypted snapshot says nothing without its header, which an audit reads.
-        let is_whole = |bytes| store.cipher().is_some() || store.is_snapshot_size(bytes);
+        let is_whole = |bytes| encryption::for_writing(store).is_some() || store.is_snapshot_size(bytes);
         if !snapshots.iter().any(|it| it.path == path && is_whole(it.bytes)) {
             return Err(Error::Missing(path));
         }

@@ -4,13 +4,14 @@
 //! `objects` is the store, and `transfer` moves snapshots.
 //! `encrypted` applies the keys.
 //! `keeper` runs the writer on the leader, `member` connects it to the node and `peers` to the other members'
-//! logs. `state` is what it shares with the rest of the server. `restore` and `status` read an archive.
+//! logs. `peer_keys` tracks which of them encrypt. `state` is what it shares with the rest of the server. `restore` and `status` read an archive.
 
 mod encrypted;
 mod keeper;
 mod member;
 mod objects;
 mod partial;
+mod peer_keys;
 mod peers;
 mod restore;
 mod state;
@@ -22,6 +23,6 @@ pub use objects::{Archive, ArchiveError, Place};
 pub use quorate_archive::{Cause, Gap, Parent, Proof, Span, Timeline};
 pub use restore::{Fetched, Moment, MomentError, Observer, Recovery, fetch, next_saved_revision};
 pub use status::{
-    Health, Saved, cause_names, delete_timeline, describe_gap, describe_parent, redact, redact_urls, status,
-    timelines, timelines_of_cluster,
+    Health, Saved, cause_names, delete_timeline, describe_gap, describe_parent, readable_timelines, redact,
+    redact_urls, status, timelines, timelines_of_cluster,
 };

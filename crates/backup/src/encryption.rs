@@ -19,7 +19,7 @@ use quorate_archive::ENCRYPTED_PREFIX;
 pub use quorate_archive::Rejection;
 use ring::hmac;
 
-const STANZA: &str = "quorate";
+pub(crate) const STANZA: &str = "quorate";
 const MAC_BYTES: usize = 32;
 /// A key's ID is the beginning of its public key.
 const ID_CHARS: usize = 20;
@@ -194,7 +194,11 @@ impl Keys {
             Ok(_) => {}
         }
         let mut keys = Vec::new();
-        for (text, line) in String::from_utf8_lossy(&bytes).lines().zip(1..) {
+        // Windows PowerShell writes UTF-16. Keys are ASCII, so dropping the zero bytes and the byte order marks
+        // decodes them, even in a file that was concatenated from parts with different encodings.
+        bytes.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
+        let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n");
+        for (text, line) in text.split(['\n', '\r']).zip(1..) {
             let text = text.trim_start_matches('\u{feff}').trim();
             if !text.is_empty() && !text.starts_with('#') {
                 let path = path.clone();
@@ -210,6 +214,11 @@ impl Keys {
     /// The ID of the key that encrypts: the beginning of its public key.
     pub fn id(&self) -> &str {
         &self.0[0].id
+    }
+
+    /// The IDs of all keys, in order.
+    pub(crate) fn ids(&self) -> impl Iterator<Item = &str> {
+        self.0.iter().map(|key| key.id.as_str())
     }
 
     /// The result must be finished.

@@ -44,6 +44,14 @@ pub(crate) async fn serve(handles: Arc<Handles>, mut requests: mpsc::Receiver<Pe
                     let position = archiver.map(|archiver| archiver.encoded_position());
                     encode_response(Ok(position.unwrap_or_default()))
                 }
+                Request::BackupKey => {
+                    let key = handles
+                        .options
+                        .archiver
+                        .as_ref()
+                        .map(|archiver| archiver.key_id());
+                    encode_response(Ok(Bytes::from(key.unwrap_or_default())))
+                }
                 Request::ReadLog { first, last } => {
                     encode_response(peer_log::answer(&handles, first, last).await)
                 }

@@ -22,11 +22,17 @@ const AHEAD: usize = 4;
 pub(super) struct Encryption {
     pub keys: Keys,
     pub accepts_unencrypted: bool,
+    /// The keys only decrypt.
+    pub is_off: bool,
 }
 
 impl Cipher for Encryption {
     fn key(&self) -> &str {
         self.keys.id()
+    }
+
+    fn encrypts(&self) -> bool {
+        !self.is_off
     }
 
     fn accepts_unencrypted(&self) -> bool {

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::member::{Failures, Leader, PAUSE};
 use super::objects::{Archive, ArchiveError, Objects, Place};
+use super::peer_keys::PeerKeys;
 use super::peers::PeerLogs;
 use super::state::{BackupState, MAX_RETAINED_BYTES, SLOW, now};
 
@@ -47,7 +48,7 @@ pub struct Backup {
 impl Backup {
     /// A backup that has not started yet.
     pub fn new(options: BackupOptions) -> Backup {
-        let state = Arc::default();
+        let state = Arc::new(BackupState::new(options.place.key_in_use().map(str::to_owned)));
         Backup { options, state }
     }
 
@@ -87,6 +88,7 @@ async fn keep(handle: Arc<Unchecked>, options: BackupOptions, state: Arc<BackupS
         options,
         state: state.clone(),
         log,
+        peer_keys: PeerKeys::default(),
     };
     let thread = runtime.and_then(|runtime| {
         std::thread::Builder::new()
@@ -114,6 +116,7 @@ struct Keeper {
     options: BackupOptions,
     state: Arc<BackupState>,
     log: LogReader,
+    peer_keys: PeerKeys,
 }
 
 /// Counts a panic as a failed attempt.
@@ -223,10 +226,14 @@ impl Keeper {
         }
     }
 
+    fn encrypts(&self) -> bool {
+        self.options.place.key_in_use().is_some()
+    }
+
     /// Releases up to 0.2.0 cannot read an encrypted timeline, and clear text is not wanted. The log keeps the entries.
     async fn wait_for_format(&self, failures: &Failures) {
         let began = Instant::now();
-        while self.options.place.1.is_some() && self.handle.node().feature_level() < ENCRYPTION_LEVEL {
+        while self.encrypts() && self.handle.node().feature_level() < ENCRYPTION_LEVEL {
             // A new cluster finalizes itself within moments.
             if began.elapsed() > PAUSE {
                 let reason =
@@ -241,6 +248,9 @@ impl Keeper {
     async fn lead(&self, failures: &Failures, uploads: mpsc::Sender<()>) {
         let open = async {
             self.wait_for_format(failures).await;
+            if !self.encrypts() {
+                self.peer_keys.refresh(&self.handle).await;
+            }
             loop {
                 match self.open().await {
                     Ok(archive) => return archive,
@@ -258,6 +268,8 @@ impl Keeper {
             state: &self.state,
             log: &self.log,
             peers: PeerLogs::default(),
+            peer_keys: &self.peer_keys,
+            is_encryption_off: self.options.place.is_encryption_off(),
             archive: &archive,
             failures,
             uploads,
@@ -267,6 +279,7 @@ impl Keeper {
         let mut writer = Writer::new(&store, &member, Limits::new(retention));
         tokio::select! {
             never = writer.run() => match never {},
+            never = self.peer_keys.poll(&self.handle), if !self.encrypts() => match never {},
             () = self.log.stopped() => {}
         }
         match timeout(LAST_ENTRIES, writer.finish()).await {

@@ -15,6 +15,7 @@ use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::mpsc;
 
 use super::objects::Archive;
+use super::peer_keys::PeerKeys;
 use super::peers::PeerLogs;
 use super::state::{BackupState, now};
 use super::status::redact;
@@ -79,6 +80,8 @@ pub(super) struct Leader<'a> {
     pub state: &'a BackupState,
     pub log: &'a LogReader,
     pub peers: PeerLogs,
+    pub peer_keys: &'a PeerKeys,
+    pub is_encryption_off: bool,
     pub archive: &'a Archive,
     pub failures: &'a Failures,
     /// Held by uploads until they are complete or aborted.
@@ -122,6 +125,14 @@ impl Member for Leader<'_> {
 
     fn restored_from(&self) -> Option<Parent> {
         self.state.restored_from.get().cloned()
+    }
+
+    fn encrypting_peer(&self) -> Option<(String, String)> {
+        self.peer_keys.encrypting(self.handle)
+    }
+
+    fn is_encryption_off(&self) -> bool {
+        self.is_encryption_off
     }
 
     fn position(&self) -> Option<Position> {

@@ -82,7 +82,11 @@ fn is_denied(error: &object_store::Error) -> bool {
 
 /// Where an archive is kept. Its directory need not be there yet.
 #[derive(Clone, Debug)]
-pub struct Place(pub(super) String, pub(super) Option<Keys>);
+pub struct Place {
+    pub(super) url: String,
+    keys: Option<Keys>,
+    is_encryption_off: bool,
+}
 
 impl Place {
     /// Checks the URL, and the settings of an object store. Touches no directory and opens no connection.
@@ -93,13 +97,50 @@ impl Place {
         if directory(url).is_none() {
             Archive::open(url)?;
         }
-        Ok(Place(url.to_owned(), None))
+        Ok(Place {
+            url: url.to_owned(),
+            keys: None,
+            is_encryption_off: false,
+        })
     }
 
     /// Encrypts what is written there.
     #[must_use]
     pub fn with_keys(self, keys: Keys) -> Place {
-        Place(self.0, Some(keys))
+        Place {
+            keys: Some(keys),
+            ..self
+        }
+    }
+
+    /// Turns encryption off: clear text is written there even if the backup was encrypted, provided that no other
+    /// member encrypts. The keys then only decrypt earlier timelines.
+    #[must_use]
+    pub fn unencrypted(self) -> Place {
+        Place {
+            is_encryption_off: true,
+            ..self
+        }
+    }
+
+    /// Whether encryption was [turned off](Place::unencrypted).
+    #[doc(hidden)]
+    pub fn is_encryption_off(&self) -> bool {
+        self.is_encryption_off
+    }
+
+    /// The IDs of all its keys, in order.
+    #[doc(hidden)]
+    pub fn key_ids(&self) -> Vec<&str> {
+        self.keys.iter().flat_map(Keys::ids).collect()
+    }
+
+    /// The ID of the key that encrypts what is written there.
+    pub(super) fn key_in_use(&self) -> Option<&str> {
+        self.keys
+            .as_ref()
+            .filter(|_| !self.is_encryption_off)
+            .map(Keys::id)
     }
 
     /// Opens the archive without creating its directory.
@@ -107,16 +148,20 @@ impl Place {
     /// # Errors
     /// If there is no archive now.
     pub fn open_existing(&self) -> Result<Archive, ArchiveError> {
-        let archive = Archive::open(&self.0)?;
-        Ok(match &self.1 {
-            Some(keys) => archive.with_keys(keys.clone(), false),
-            None => archive,
+        let encryption = self.keys.clone().map(|keys| Encryption {
+            keys,
+            accepts_unencrypted: self.is_encryption_off,
+            is_off: self.is_encryption_off,
+        });
+        Ok(Archive {
+            encryption,
+            ..Archive::open(&self.url)?
         })
     }
 
     /// The directory, unless the archive is in an object store.
     pub fn directory(&self) -> Option<&std::path::Path> {
-        directory(&self.0).map(std::path::Path::new)
+        directory(&self.url).map(std::path::Path::new)
     }
 
     /// Opens the archive. If its directory is missing, makes it, for its owner alone.
@@ -126,7 +171,7 @@ impl Place {
     pub fn open(&self) -> Result<Archive, ArchiveError> {
         if let Some(path) = self.directory() {
             let is_new = !path.exists();
-            DirDisk::open(path).map_err(|error| wrong(&self.0, error))?;
+            DirDisk::open(path).map_err(|error| wrong(&self.url, error))?;
             if is_new {
                 tracing::warn!(
                     directory = %path.display(),
@@ -164,6 +209,12 @@ struct SingleDeletes {
 fn directory(url: &str) -> Option<&str> {
     let path = url.strip_prefix("file://").unwrap_or(url);
     (!path.is_empty() && !path.contains("://")).then_some(path)
+}
+
+/// Segments such as `..` cannot be part of a request's path, so only they are encoded.
+fn as_given(path: &str) -> Path {
+    let part = |part| PathPart::parse(part).unwrap_or_else(|_| PathPart::from(part));
+    path.split('/').map(part).collect()
 }
 
 fn wrong(url: &str, why: impl ToString) -> ArchiveError {
@@ -206,14 +257,23 @@ impl Archive {
         let encryption = Some(Encryption {
             keys,
             accepts_unencrypted,
+            is_off: false,
         });
         Archive { encryption, ..self }
     }
 
+    /// Never tries the spelling that earlier releases gave the path of an archive. For a folder with other objects.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_exact_path(self) -> Archive {
+        Archive {
+            encoded: None,
+            ..self
+        }
+    }
+
     pub(super) fn in_bucket(bucket: s3::Bucket, path: &str) -> Archive {
-        // Segments such as `..` cannot be part of a request's path, so they stay encoded.
-        let as_given = |part| PathPart::parse(part).unwrap_or_else(|_| PathPart::from(part));
-        let (prefix, encoded): (Path, _) = (path.split('/').map(as_given).collect(), Path::from(path));
+        let (prefix, encoded) = (as_given(path), Path::from(path));
         Archive {
             store: Arc::new(bucket.client),
             encoded: (encoded != prefix).then(|| Arc::new((encoded, OnceCell::new()))),
@@ -269,7 +329,7 @@ impl Archive {
             .prefix()
             .await?
             .parts()
-            .chain(Path::from(path).parts())
+            .chain(as_given(path).parts())
             .collect())
     }
 

@@ -9,7 +9,9 @@ use std::sync::mpsc;
 use bytes::Bytes;
 use prost::Message;
 use quorate::{Disk, LogId, StateMachine};
-use quorate_archive::{Entry, Error, Parent, Plan, Proof, Target, Timeline, choose, lineage, timelines};
+use quorate_archive::{
+    Entry, Error, Parent, Plan, Proof, Target, Timeline, choose, lineage, readable_timelines,
+};
 use quorate_base::disk::replace_file;
 use quorate_kv::Kv;
 
@@ -80,12 +82,7 @@ pub async fn next_saved_revision(
     timeline: Option<u64>,
     revision: i64,
 ) -> Result<Option<(u64, i64)>, ArchiveError> {
-    let store = Objects(archive);
-    let all = match timeline {
-        Some(id) => lineage(&store, id).await,
-        None => timelines(&store).await,
-    };
-    let mut all = all.map_err(ArchiveError::of)?;
+    let mut all = candidates(&Objects(archive), timeline).await?;
     all.retain(|it| !it.spans().is_empty() && timeline.is_none_or(|id| id == it.id()));
     let begins_later = |it: &Timeline| it.spans().iter().all(|span| span.first_revision > revision);
     if all.len() > 1 && !all.iter().all(begins_later) {
@@ -112,6 +109,30 @@ pub async fn next_saved_revision(
     }
 }
 
+/// The timelines to choose from. One that cannot be decrypted may be the latest, so the operator must then name one.
+async fn candidates(store: &Objects<'_>, named: Option<u64>) -> Result<Vec<Timeline>, ArchiveError> {
+    if let Some(id) = named {
+        return lineage(store, id).await.map_err(ArchiveError::of);
+    }
+    let (readable, locked) = readable_timelines(store).await.map_err(ArchiveError::of)?;
+    let Some(error) = locked.into_iter().next() else {
+        return Ok(readable);
+    };
+    let describe = |it: &Timeline| {
+        let last = it.spans().last()?.last_revision;
+        Some(format!("{:016x} (up to revision {last})", it.id()))
+    };
+    let usable = Vec::from_iter(readable.iter().rev().filter_map(describe));
+    if usable.is_empty() {
+        return Err(ArchiveError::of(error));
+    }
+    Err(ArchiveError::Absent(format!(
+        "{error}. Or select a timeline that does not need that key with --backup, although it may not be the \
+         latest: {}",
+        usable.join(", ")
+    )))
+}
+
 /// Sees the store after each replayed entry that made revisions, with the first of them, the entry's command and,
 /// if it is known, its time.
 pub type Observer = Box<dyn FnMut(&Kv, i64, &Bytes, Option<u64>) -> Result<(), quorate_kv::Error> + Send>;
@@ -126,6 +147,9 @@ pub struct Recovery {
     pub was_chosen: bool,
     /// The revision of the snapshot from which the entries are replayed.
     pub first_revision: i64,
+    /// An unencrypted timeline, from which the observer could otherwise have seen earlier revisions.
+    #[doc(hidden)]
+    pub left_out: Option<u64>,
     outcome: mpsc::Receiver<Result<Proof, Error>>,
 }
 
@@ -164,18 +188,18 @@ impl Recovery {
             Moment::Revision(revision) => Target::Revision(revision),
         };
         let store = Objects(archive);
-        let all = match timeline {
-            Some(id) => lineage(&store, id).await,
-            None => timelines(&store).await,
-        };
-        let all = all.map_err(ArchiveError::of)?;
+        let all = candidates(&store, timeline).await?;
         let chosen = choose(&all, timeline, target).map_err(ArchiveError::of)?;
-        let plan = if observer.is_some() {
-            Plan::replaying
-        } else {
-            Plan::new
+        let replaying = observer.as_ref().map(|_| Plan::replaying(chosen, target));
+        let replaying = replaying.transpose().map_err(ArchiveError::of)?;
+        // The target itself may not need the unencrypted timeline that led to it.
+        let left_out = replaying
+            .as_ref()
+            .and_then(|plan| plan.untrusted_timeline(&store));
+        let plan = match replaying.filter(|_| left_out.is_none()) {
+            Some(plan) => plan,
+            None => Plan::new(chosen, target).map_err(ArchiveError::of)?,
         };
-        let plan = plan(chosen, target).map_err(ArchiveError::of)?;
 
         // The entries may not fit in memory. They wait in a file without a name.
         let mut spool = BufWriter::new(create(copy)?);
@@ -203,14 +227,15 @@ impl Recovery {
         })?;
 
         let (report, outcome) = mpsc::channel();
-        let id = chosen.id();
+        let (id, is_encrypted) = (chosen.id(), chosen.key().is_some());
         let apply = move |store: &mut Replay, disk: &dyn Disk| {
             let result = apply_all(store, replay.clone(), &spool, count, &mut observer);
             let revision = result.as_ref().map(|proof| proof.revision);
             let revision = revision.map_err(|error| io::Error::other(error.to_string()));
             // The caller of `fetch` has no receiver, and gets the message alone.
             let _ = report.send(result);
-            let origin = Parent::restored(id, revision?);
+            let mut origin = Parent::restored(id, revision?);
+            origin.is_encrypted = is_encrypted;
             forget_history(&mut store.0)?;
             replace_file(disk, ORIGIN, &format!("{ORIGIN}.new"), &origin.to_bytes())
         };
@@ -223,6 +248,7 @@ impl Recovery {
             timeline: id,
             was_chosen: timeline.is_none() && all.len() > 1,
             first_revision: plan.first_revision(),
+            left_out,
             outcome,
         })
     }
@@ -326,7 +352,7 @@ fn forget_history(kv: &mut Kv) -> io::Result<()> {
     Ok(())
 }
 
-/// The timeline that this data directory was restored from. It only labels the next timeline, so a member
+/// The timeline that this data directory was restored from. Only the next timeline depends on it, so a member
 /// starts without it.
 pub(super) fn read_origin(disk: &dyn Disk) -> Option<Parent> {
     let read = || {

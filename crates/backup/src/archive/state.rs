@@ -47,6 +47,8 @@ pub(crate) struct BackupState {
     pub(super) gaps: AtomicU64,
     pub(super) restored_from: OnceLock<Parent>,
     pub(super) bootstrap_cluster: OnceLock<u64>,
+    /// The ID of the key with which this member encrypts.
+    key: Option<String>,
 }
 
 pub(super) fn now() -> Millis {
@@ -54,9 +56,10 @@ pub(super) fn now() -> Millis {
     u64::try_from(since.as_millis()).unwrap_or(u64::MAX)
 }
 
-impl Default for BackupState {
-    fn default() -> BackupState {
+impl BackupState {
+    pub(super) fn new(key: Option<String>) -> BackupState {
         BackupState {
+            key,
             journal: Mutex::default(),
             created: Instant::now(),
             position: Mutex::default(),
@@ -106,6 +109,10 @@ impl Archiver for BackupState {
             .map(|position| position.to_bytes())
             .unwrap_or_default()
             .into()
+    }
+
+    fn key_id(&self) -> String {
+        self.key.clone().unwrap_or_default()
     }
 }
 
@@ -186,6 +193,10 @@ impl BackupState {
         );
         let about = "Revision ranges that cannot be restored, as seen by the member that writes the backup.";
         page.gauge("quorate_backup_gaps", about, self.gaps.load(Relaxed));
+        let about = "Always 1. The label is the key with which this member encrypts the backup when it leads, or 'none'.";
+        page.family("quorate_backup_key_info", "gauge", about);
+        let key = self.key.as_deref().unwrap_or("none");
+        page.sample("quorate_backup_key_info", &format!("key=\"{key}\""), 1);
         let about = "Bytes of log that this member retains until they are archived.";
         page.gauge(
             "quorate_backup_lag_bytes",

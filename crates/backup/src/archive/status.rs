@@ -38,7 +38,7 @@ pub struct Health {
 impl Backup {
     /// Where the archive is, without credentials.
     pub fn location(&self) -> String {
-        redact(&self.options.place.0)
+        redact(&self.options.place.url)
     }
 
     /// The current state. It does not access the archive.
@@ -195,6 +195,20 @@ pub async fn timelines(archive: &Archive) -> Result<Vec<Timeline>, ArchiveError>
     quorate_archive::timelines(&Objects(archive))
         .await
         .map_err(ArchiveError::of)
+}
+
+/// Like [`timelines`], but leaves out those whose key the archive was not given. Also returns the error for each of
+/// these.
+///
+/// # Errors
+/// If the archive cannot be read.
+#[doc(hidden)]
+pub async fn readable_timelines(
+    archive: &Archive,
+) -> Result<(Vec<Timeline>, Vec<ArchiveError>), ArchiveError> {
+    let found = quorate_archive::readable_timelines(&Objects(archive)).await;
+    let (readable, locked) = found.map_err(ArchiveError::of)?;
+    Ok((readable, locked.into_iter().map(ArchiveError::of).collect()))
 }
 
 /// The IDs of the timelines with a snapshot that a cluster with this ID may have written, in the order of

@@ -52,7 +52,7 @@ impl Archive {
         source: Receiver<io::Result<Part>>,
         pending: Sender<()>,
     ) -> Result<(), ArchiveError> {
-        let source = match &self.encryption {
+        let source = match self.encryption.as_ref().filter(|it| !it.is_off) {
             Some(encryption) => encrypt_parts(encryption.keys.clone(), path.to_owned(), source),
             None => source,
         };

@@ -48,6 +48,9 @@ pub(super) fn backup(values: &Values) -> Result<Option<BackupOptions>> {
         let keys = Keys::read(key_file.as_ref());
         place = place.with_keys(keys.or_else(|error| wrong(format!("--backup-key-file: {error}")))?);
     }
+    if values.is_true("backup-unencrypted") {
+        place = place.unencrypted();
+    }
     Ok(Some(BackupOptions { place, retention }))
 }
 

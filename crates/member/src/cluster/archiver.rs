@@ -24,6 +24,13 @@ pub trait Archiver: Debug + Send + Sync {
     /// The archive's position, for members that ask with [`Unchecked::archive_position_at`]. Empty if it is
     /// unknown.
     fn encoded_position(&self) -> Bytes;
+
+    /// The ID of the key that encrypts the archive, for members that ask with [`Unchecked::archive_key_at`]. Empty
+    /// if there is none.
+    #[doc(hidden)]
+    fn key_id(&self) -> String {
+        String::new()
+    }
 }
 
 impl Unchecked {
@@ -33,6 +40,13 @@ impl Unchecked {
         peer_requests::send(self.own_store(), member, &Request::BackupPosition)
             .await
             .ok()
+    }
+
+    /// Another member's [key ID](Archiver::key_id). `None` if it does not answer; versions up to 0.3.0 never do.
+    #[doc(hidden)]
+    pub async fn archive_key_at(&self, member: NodeId) -> Option<String> {
+        let key = peer_requests::send::<Bytes>(self.own_store(), member, &Request::BackupKey).await;
+        Some(String::from_utf8_lossy(&key.ok()?).into_owned())
     }
 
     /// Replicates a [history marker](Command::history_marker), and returns the index of its entry.

@@ -1,5 +1,5 @@
 //! What the servers of a cluster ask each other over the peer link: lease operations, which only the leader
-//! may do, the attributes of members, hashes of their keys, and the position of the backup. Only this file
+//! may do, the attributes of members, hashes of their keys, and the backup's position and key. Only this file
 //! knows the encoding. The first byte is the kind of request, so later versions can add more.
 
 use std::time::Duration;
@@ -30,6 +30,8 @@ pub(crate) enum Request {
     Attributes(pb::Member),
     /// How far the backup is. Earlier releases do not know this request and refuse it.
     BackupPosition,
+    /// The ID of the key with which the receiver encrypts the backup. Earlier releases refuse this request.
+    BackupKey,
     /// Whether the leader may batch entries for the sender. Earlier releases refuse this request.
     AllowLag(bool),
     /// The sender's store is this far behind the log. Earlier releases refuse this request.
@@ -65,6 +67,7 @@ const CHECK_ROOT: u8 = 11;
 const SPACE: u8 = 20;
 const CHECKS: u8 = 22;
 const READ_LOG: u8 = 23;
+const BACKUP_KEY: u8 = 24;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -81,6 +84,7 @@ impl Request {
             Request::Attributes(member) => tagged(ATTRIBUTES, member),
             Request::Repair(message) => Bytes::from(vec![REPAIR, *message as u8]),
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
+            Request::BackupKey => Bytes::from_static(&[BACKUP_KEY]),
             Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
             Request::Question(question) => [&[QUESTION][..], question].concat().into(),
@@ -117,6 +121,7 @@ impl Request {
                 .ok()
                 .map(Request::Attributes),
             BACKUP_POSITION => Some(Request::BackupPosition),
+            BACKUP_KEY => Some(Request::BackupKey),
             ALLOW_LAG => bytes.first().map(|allow| Request::AllowLag(*allow != 0)),
             BEHIND => {
                 let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;
@@ -409,6 +414,7 @@ mod tests {
                 first: Index(3),
                 last: Index(u64::MAX),
             },
+            Request::BackupKey,
             Request::CheckRoot(None),
             Request::CheckRoot(Some("root".into())),
             Request::Repair(RepairQuery::Blocked),

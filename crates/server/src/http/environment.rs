@@ -98,8 +98,13 @@ impl Environment for Context {
         }
         let audit_log = self.options.audit_log.as_ref();
         settings.extend(audit_log.map(|log| ("audit-log-reads", log.includes_reads().to_string())));
-        let backup = config.backup.as_ref();
-        settings.extend(backup.map(|backup| ("backup-retention", duration(backup.retention))));
+        if let Some(backup) = &config.backup {
+            settings.extend([
+                ("backup-retention", duration(backup.retention)),
+                ("backup-key-file", backup.place.key_ids().join(" ")),
+                ("backup-unencrypted", backup.place.is_encryption_off().to_string()),
+            ]);
+        }
         if !self.options.consul_ports.is_empty() {
             settings.push(("consul-datacenter", self.options.consul.datacenter.clone()));
         }
