@@ -5,14 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File};
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Read, Seek, SeekFrom};
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
 use quorate::{Disk, LogId, NodeId, StartError};
-use quorate_archive::ENCRYPTED_PREFIX;
 use quorate_kv::keyspace::raise_horizon;
 use quorate_kv::{Alarm, AlarmKind, Contents, Event, EventKind, Kv, Options};
 use quorate_proto::authpb;
@@ -28,6 +26,7 @@ use super::hash::Marker;
 use super::live::LiveCopy;
 use super::log::{self, End, Founding, Rest};
 use super::replay::{self, ClusterVersion, Replay};
+use super::wrapping::Wrapping;
 use super::{invalid, tree_check, unreadable};
 use crate::NodeConfigSource;
 use quorate_replica::Member;
@@ -163,11 +162,8 @@ impl Snapshot {
         };
         let mut file = File::open(path).map_err(failed)?;
         let len = file.metadata().map_err(failed)?.len();
-        let mut start = [0; ENCRYPTED_PREFIX.len()];
-        if file.read_exact_at(&mut start, 0).is_ok() && start == ENCRYPTED_PREFIX {
-            return Err(failed(invalid(
-                "the snapshot is encrypted: give its key with --backup-key-file",
-            )));
+        if let Some(wrapping) = Wrapping::of(&file) {
+            return Err(failed(invalid(&format!("the snapshot {wrapping}"))));
         }
         if !skip_checksum {
             // This comes first, so that another file is not called a snapshot without a checksum.

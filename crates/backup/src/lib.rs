@@ -5,6 +5,7 @@
 //! | [`archive`] | Continuous backups and point-in-time recovery |
 //! | [`encryption`] | Encrypts and authenticates archives and snapshots |
 //! | `export`, `import` | Write a member's state as a snapshot; create a data directory from one |
+//! | `wrapping` | Recognizes a compressed or encrypted snapshot |
 //! | `bbolt`, `buckets`, `log` | etcd's database and write-ahead log |
 //! | `replay` | Applies the requests that follow a snapshot |
 //! | `recover` | Raises the revision of a cluster that is recovered from one member |
@@ -33,6 +34,8 @@ mod recover_from;
 mod replay;
 mod tree_check;
 pub mod witness;
+#[doc(hidden)]
+pub mod wrapping;
 pub mod zookeeper;
 
 pub use export::{Part, export};

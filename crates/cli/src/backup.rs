@@ -29,7 +29,7 @@ pub enum BackupCommand {
 Example:
   quorate backup status --from s3://bucket/quorate
 
-The exit code is 1 if there is no backup, or if it has gaps or corrupt objects.")]
+The exit code is 1 if there is no backup, or if it has gaps, corrupt objects or a timeline that needs another key.")]
     Status(StatusArgs),
     /// Test a restore in a temporary directory and verify the recorded hashes
     #[command(after_help = "\
@@ -237,6 +237,11 @@ async fn restored(
 fn report_choice(recovery: &mut Recovery, moment: Moment) {
     if recovery.was_chosen {
         eprintln!("Using timeline {:016x}.", recovery.timeline);
+    }
+    if let Some(timeline) = recovery.left_out {
+        eprintln!(
+            "Timeline {timeline:016x} is not encrypted, so it is left out. --allow-unencrypted includes it."
+        );
     }
     if let Moment::Time(wanted) = moment
         && wanted > recovery.fetched.until

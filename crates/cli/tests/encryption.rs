@@ -1,13 +1,15 @@
-//! Encrypted backups and snapshots: turning encryption on, changing keys, and tampering.
+//! Encrypted backups and snapshots: turning encryption on and off, changing keys, and tampering.
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Output;
+use std::process::{Command, Output};
 
 use age::secrecy::ExposeSecret;
 use serde_json::Value;
 
-use crate::common::{Server, ends, fresh_dir, quorate, quorate_ok, refuses, says, wait_for};
+use crate::common::{
+    Cluster, QUORATE, Server, ends, fresh_dir, http_get, quorate, quorate_ok, refuses, says, wait_for,
+};
 
 const SECRET: &str = "a value that must stay secret";
 
@@ -108,8 +110,16 @@ fn files(dir: impl AsRef<Path>) -> Vec<PathBuf> {
     all
 }
 
+fn name(path: &Path) -> &str {
+    path.file_name().unwrap().to_str().unwrap()
+}
+
 fn has_secret(path: impl AsRef<Path>) -> bool {
-    let bytes = fs::read(path).unwrap();
+    // A running writer renames its temporary files.
+    let bytes = match fs::read(path) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => return false,
+        read => read.unwrap(),
+    };
     bytes.windows(SECRET.len()).any(|it| it == SECRET.as_bytes())
 }
 
@@ -130,6 +140,8 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
     let mut it = Setup::new(&[]);
     let first = it.key_file("first", &[]);
     it.restart("").await;
+    it.save("", 1).await;
+    quorate_ok(&["put", "early", SECRET, "--endpoints", &it.server.url()]);
     let clear = it.save("", 1).await;
     it.restart(&first).await;
     let encrypted = it.save(&first, 2).await;
@@ -151,7 +163,7 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
         &String::from_utf8_lossy(&status.stdout),
         &["Changed the key of", "Encrypted with the key age1"],
     );
-    for revision in ["3", "4"] {
+    for revision in ["5", "6"] {
         ends(
             &it.backup("verify", &both, &["--at", revision, "--allow-unencrypted"]),
             0,
@@ -178,17 +190,39 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
         "--backup-key-file",
         &both,
     ];
-    assert_eq!(quorate_ok(&history).matches("put key").count(), 3);
+    assert_eq!(quorate_ok(&history).matches("put key").count(), 4);
+    // Without trust in the first timeline, its changes come from the history in the first encrypted snapshot.
+    for (key, count) in [("key", 3), ("early", 1)] {
+        let args = [
+            "history",
+            key,
+            "--decode",
+            "--from",
+            &it.archive,
+            "--backup-key-file",
+            &both,
+            "--backup",
+            name(&encrypted),
+        ];
+        let output = quorate(&args, None);
+        ends(&output, 0, &[name(&clear), "left out"]);
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert_eq!(text.matches(SECRET).count(), count, "{text}");
+    }
 
-    // The new key alone restores its own timeline, but says that it cannot read the archive.
+    // The new key alone restores its own timeline, which the errors name. The unreadable one could be later.
     let new = it.dir.0.join("new").display().to_string();
     fs::write(&new, fs::read_to_string(&both).unwrap().lines().next().unwrap()).unwrap();
+    let id = name(&rotated);
     ends(
         &it.backup("verify", &new, &[]),
         1,
-        &["is encrypted with the key age1"],
+        &["is encrypted with the key age1", id],
     );
-    let id = rotated.file_name().unwrap().to_str().unwrap();
+    let status = it.backup("status", &new, &[]);
+    ends(&status, 1, &[name(&encrypted), "is encrypted with the key age1"]);
+    let listed = String::from_utf8_lossy(&status.stdout);
+    assert!(listed.contains(id) && !listed.contains("The latest"), "{listed}");
     ends(&it.backup("verify", &new, &["--backup", id]), 0, &[]);
 
     // The unencrypted timeline is not offered as the cluster's last state.
@@ -364,4 +398,227 @@ async fn a_saved_snapshot_is_encrypted_on_request() {
         ends(&run(&[&file, "--backup-key-file", &key]), 0, &[]);
     }
     assert!(files(&data).iter().all(|path| !path.ends_with("snapshot.db")));
+
+    // The variable encrypts as the flag does, but still admits a snapshot in clear text.
+    let with_variable = |key: &str, args: &[&str]| {
+        let mut command = Command::new(QUORATE);
+        command
+            .env("ETCD_BACKUP_KEY_FILE", key)
+            .arg("snapshot")
+            .args(args);
+        command.output().unwrap()
+    };
+    let save = ["save", &file, "--endpoints", &it.server.url()];
+    fs::remove_file(&file).unwrap();
+    ends(&with_variable("missing", &save), 1, &["cannot read missing"]);
+    assert!(!Path::new(&file).exists());
+    ends(&with_variable(&key, &save), 0, &["encrypted with the key age1"]);
+    assert!(!has_secret(&file));
+    ends(&with_variable(&key, &["verify", &file]), 0, &[]);
+    ends(
+        &with_variable("missing", &["verify", &clear]),
+        0,
+        &["is not encrypted"],
+    );
+    ends(
+        &with_variable(&key, &[&save[..], &["--backup-key-file="]].concat()),
+        0,
+        &[],
+    );
+    assert!(has_secret(&file));
+}
+
+#[tokio::test]
+async fn a_wrapped_snapshot_is_read_or_its_format_is_named() {
+    let mut it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    it.restart("").await;
+    let [clear, encrypted, file] =
+        ["clear", "encrypted", "wrapped"].map(|name| it.dir.0.join(name).display().to_string());
+    let with_key = format!("--backup-key-file={key}");
+    quorate_ok(&["snapshot", "save", &clear, "--endpoints", &it.server.url()]);
+    quorate_ok(&[
+        "snapshot",
+        "save",
+        &encrypted,
+        &with_key,
+        "--endpoints",
+        &it.server.url(),
+    ]);
+    let verify = |content: &[u8], more: &[&str]| {
+        fs::write(&file, content).unwrap();
+        quorate(&[&["snapshot", "verify", &file], more].concat(), None)
+    };
+
+    let identity: age::pq::Identity = fs::read_to_string(&key).unwrap().trim().parse().unwrap();
+    let foreign = age::encrypt(&identity.to_public(), &fs::read(&clear).unwrap()).unwrap();
+    for more in [&[][..], &[&with_key[..]], &["--skip-hash-check"]] {
+        ends(
+            &verify(&foreign, more),
+            1,
+            &[&file, "not by Quorate", "age --decrypt"],
+        );
+        ends(&verify(b"\x28\xb5\x2f\xfd", more), 1, &[&file, "unzstd"]);
+    }
+
+    let gzip = |path: &str| {
+        Command::new("gzip")
+            .args(["-c", path])
+            .output()
+            .map(|it| it.stdout)
+    };
+    let (Ok(clear), Ok(encrypted)) = (gzip(&clear), gzip(&encrypted)) else {
+        return crate::common::skip("gzip is not installed");
+    };
+    ends(&verify(&clear, &[]), 0, &[]);
+    ends(&verify(&clear, &[&with_key]), 1, &["is not encrypted"]);
+    ends(&verify(&clear[..clear.len() - 1], &[]), 1, &["cannot decompress"]);
+    ends(&verify(&encrypted, &[&with_key]), 0, &[]);
+    ends(&verify(&encrypted, &[]), 1, &[&file, "is encrypted"]);
+}
+
+const REFUSAL: &str = "refusing to write the backup in clear text";
+
+#[tokio::test]
+async fn a_leader_without_the_key_writes_nothing_while_a_follower_has_it() {
+    // Only its archive and key file are used.
+    let it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    let mut cluster = Cluster::new("encryption", 3, &[&format!("--backup-to={}", it.archive)]);
+    cluster.servers[0].add_flag("--election-priority=high");
+    cluster.servers[1].add_flag("--election-priority=low");
+    cluster.servers.iter_mut().for_each(Server::start);
+    let leads = async |cluster: &Cluster, at| {
+        wait_for("the leader", async || {
+            (cluster.leader().await == at).then_some(())
+        })
+        .await;
+    };
+    leads(&cluster, 0).await;
+    wait_for("a backup", async || it.timelines("").pop()).await;
+
+    cluster.servers[1].kill();
+    cluster.servers[1].add_flag(&format!("--backup-key-file={key}"));
+    cluster.servers[1].start_and_serve().await;
+    let (url, port) = (cluster.servers[0].url(), cluster.servers[0].client_port);
+    let doctor = || {
+        let output = quorate(&["doctor", "-o", "json", "--endpoints", &url], None);
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    wait_for("the refusal", async || doctor().contains(REFUSAL).then_some(())).await;
+    says(
+        &doctor(),
+        &[
+            "because n2 encrypts it",
+            "`--backup-key-file` differs: age1",
+            "not set on n1, n3",
+        ],
+    );
+    says(
+        &http_get(port, "/metrics").unwrap(),
+        &["quorate_backup_key_info{key=\"none\"} 1"],
+    );
+    says(
+        &http_get(cluster.servers[1].client_port, "/metrics").unwrap(),
+        &["quorate_backup_key_info{key=\"age1"],
+    );
+
+    // Stopping the member with the key does not turn encryption off, and a leader that starts asks before it writes.
+    let refuses_rounds = async |key: &str| {
+        crate::common::quorate_until_ok(&["put", key, SECRET, "--endpoints", &url]).await;
+        let failures = || {
+            let page = http_get(port, "/metrics")?;
+            let count = page
+                .lines()
+                .find_map(|it| it.strip_prefix("quorate_backup_failures_total "))?;
+            count.parse::<u64>().ok()
+        };
+        let before = failures().unwrap();
+        wait_for("three rounds", async || {
+            assert!(!files(&it.archive).iter().any(has_secret));
+            (failures()? >= before + 3).then_some(())
+        })
+        .await;
+    };
+    cluster.servers[1].kill();
+    refuses_rounds("while n2 is down").await;
+    cluster.servers[1].start_and_serve().await;
+    cluster.servers[2].kill();
+    cluster.servers[0].kill();
+    cluster.servers[0].start_and_serve().await;
+    leads(&cluster, 0).await;
+    refuses_rounds("after a restart").await;
+
+    // The entries were retained, so the backup continues without a gap.
+    for at in [0, 2] {
+        if cluster.servers[at].is_running() {
+            cluster.servers[at].kill();
+        }
+        cluster.servers[at].add_flag(&format!("--backup-key-file={key}"));
+        cluster.servers[at].start_and_serve().await;
+    }
+    wait_for("a healthy backup", async || {
+        doctor()
+            .contains("It is encrypted with the key age1")
+            .then_some(())
+    })
+    .await;
+    ends(&it.backup("status", &key, &[]), 0, &[]);
+    ends(
+        &it.backup("verify", &key, &["--at=3", "--allow-unencrypted"]),
+        0,
+        &[],
+    );
+    assert!(!files(&it.archive).iter().any(has_secret));
+}
+
+#[tokio::test]
+async fn encryption_outlasts_a_restore_and_ends_only_by_its_flag() {
+    let mut it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    it.restart(&key).await;
+    let encrypted = it.save(&key, 1).await;
+    it.server.kill();
+
+    // The restored cluster has neither the key nor the archive.
+    let mut restored = Setup::new(&[]);
+    let (name, data_dir) = (&restored.server.name, restored.server.data_dir.display());
+    let restore = [
+        format!("--name={name}"),
+        format!("--data-dir={data_dir}"),
+        format!("--initial-cluster={name}={}", restored.server.peer_url()),
+    ];
+    let restore = restore.each_ref().map(String::as_str);
+    quorate_ok(
+        &[
+            &["restore", "--from", &it.archive, "--backup-key-file", &key][..],
+            &restore,
+        ]
+        .concat(),
+    );
+    restored.restart("").await;
+    restored.wait_for_log(REFUSAL).await;
+    assert!(files(&restored.archive).is_empty());
+    restored.server.add_flag("--backup-unencrypted");
+    restored.restart("").await;
+    restored.save("", 1).await;
+
+    it.server.add_flag("--backup-unencrypted");
+    it.restart(&key).await;
+    let clear = it.save(&key, 2).await;
+    assert!(files(clear.join("changes")).iter().any(has_secret));
+    assert!(files(clear.join("snapshots")).iter().any(has_secret));
+    assert!(!files(&encrypted).iter().any(has_secret));
+    let status = it.backup("status", &key, &[]);
+    ends(&status, 0, &[]);
+    says(
+        &String::from_utf8_lossy(&status.stdout),
+        &["Changed the key of", "It is not encrypted."],
+    );
+    ends(&it.backup("verify", &key, &["--allow-unencrypted"]), 0, &[]);
+    ends(
+        &it.backup("verify", "", &["--backup", self::name(&clear)]),
+        0,
+        &[],
+    );
 }

@@ -2,7 +2,7 @@ use quorate_testkit::TempDir;
 
 use super::*;
 
-pub(crate) fn read(text: &str) -> Result<Keys, KeyFileError> {
+pub(crate) fn read(text: &(impl AsRef<[u8]> + ?Sized)) -> Result<Keys, KeyFileError> {
     let dir = TempDir::new();
     std::fs::write(dir.0.join("key"), text).unwrap();
     Keys::read(&dir.0.join("key"))
@@ -46,6 +46,26 @@ fn the_first_key_encrypts_and_all_decrypt() {
         decrypted(&old, "a", &object),
         Err(Rejection::Key(both.id().to_owned()))
     );
+}
+
+#[test]
+fn a_key_file_may_be_in_utf_16_and_have_any_line_ends() {
+    let (new, old) = (classic(), classic());
+    let expected = format!("{:?}", read(&format!("{new}\n{old}")).unwrap());
+    for (mark, end) in [("\u{feff}", "\r\n"), ("", "\n"), ("", "\r")] {
+        let text = format!("{mark}# Zürich{end}{new}{end}");
+        let utf_16 = |unit: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(unit));
+        for first in [
+            utf_16(u16::to_le_bytes),
+            utf_16(u16::to_be_bytes),
+            text.clone().into(),
+        ] {
+            let keys = read(&[&first, old.as_bytes()].concat());
+            assert_eq!(format!("{:?}", keys.unwrap()), expected);
+            let error = read(&[&first, &b"x"[..]].concat()).unwrap_err();
+            assert!(matches!(error, KeyFileError::Line { line: 3, .. }));
+        }
+    }
 }
 
 #[test]

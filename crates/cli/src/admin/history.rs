@@ -86,16 +86,18 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         before_revision: args.before,
         limit: Some(args.limit),
     };
+    let mut base_revision = 0;
     let (keyspace, mut page) = match &args.source.from {
         Some(location) => {
             let keyspace = args.keyspace.unwrap_or(Choice::Etcd);
-            let (page, timeline) = backup::read(
+            let found = backup::read(
                 &args.source.trust.open(location)?,
                 args.source.backup,
                 &request(keyspace.row(args.key.as_bytes())?),
             )
             .await?;
-            args.source.backup = Some(timeline);
+            let page = found.page;
+            (args.source.backup, base_revision) = (Some(found.timeline), found.base_revision);
             if args.before.is_none() {
                 eprintln!("The backup ends at revision {}.", page.history.revision);
             }
@@ -116,7 +118,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     };
     args.keyspace = Some(keyspace);
     let values = if args.decode {
-        decode::values(&page.history.changes, &args).await?
+        decode::values(&page.history.changes, base_revision, &args).await?
     } else {
         Vec::new()
     };

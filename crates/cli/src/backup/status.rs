@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use quorate_server::backup::archive::{
     Gap, Parent, Saved, Span, Timeline, cause_names, delete_timeline, describe_gap, describe_parent,
-    timelines,
+    readable_timelines, timelines,
 };
 use serde_json::{Value, json};
 
@@ -16,22 +16,40 @@ use crate::output;
 
 pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
     let archive = args.keys.open(&args.from, false)?;
-    let all = timelines(&archive).await.map_err(refused)?;
-    let Some(latest) = all.iter().filter_map(Saved::of).next_back() else {
+    let (all, locked) = readable_timelines(&archive).await.map_err(refused)?;
+    let locked = Vec::from_iter(locked.iter().map(ToString::to_string));
+    let locked = (!locked.is_empty()).then(|| Failure::refused(locked.join("\n")));
+    let Some((latest, key)) = all.iter().rev().find_map(|it| Some((Saved::of(it)?, it.key()))) else {
         if args.output == Output::Table {
             output::print(all.iter().map(describe).collect::<String>().as_bytes());
         }
-        return Err(Failure::refused(format!("{}: no backup found", args.from)));
+        return Err(locked.unwrap_or_else(|| Failure::refused(format!("{}: no backup found", args.from))));
+    };
+    let blocks = || {
+        all.iter()
+            .map(|timeline| describe(timeline) + "\n")
+            .collect::<String>()
     };
     let text = match args.output {
         Output::Json => format!("{}\n", Value::from_iter(all.iter().filter_map(as_json))),
+        // A timeline that cannot be read may be the latest.
+        Output::Table if locked.is_some() => blocks(),
         Output::Table => {
-            let blocks: String = all.iter().map(|timeline| describe(timeline) + "\n").collect();
+            let encryption = key.map_or_else(
+                || "not encrypted".to_owned(),
+                |key| format!("encrypted with the key {key}.."),
+            );
             let (until, behind) = (shown(latest.complete_until), seconds_behind(&latest));
-            format!("{blocks}The latest restorable state is from {until}, {behind} s ago.\n")
+            format!(
+                "{}The latest restorable state is from {until}, {behind} s ago.\nIt is {encryption}.\n",
+                blocks()
+            )
         }
     };
     output::print(text.as_bytes());
+    if let Some(failure) = locked {
+        return Err(failure);
+    }
     if all.iter().any(|timeline| !timeline.gaps().is_empty()) {
         return Err(Failure::refused(
             "the backup has gaps: some revisions cannot be restored",

@@ -1,18 +1,20 @@
-//! Snapshot files that are encrypted or in an object store. Reading a snapshot needs random access, so commands work on
+//! Snapshot files that are encrypted, compressed or in an object store. Reading a snapshot needs random access, so commands work on
 //! an unencrypted copy in a scratch directory.
 
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, BufWriter};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_server::backup::archive::{Archive, redact};
-use quorate_server::backup::encryption::{DecryptError, Keys};
+use quorate_server::backup::encryption::{DecryptError, Keys, Rejection};
+use quorate_server::backup::wrapping::{Wrapping, gunzip};
 
 use super::readable;
-use crate::block_on;
 use crate::client::Failure;
 use crate::scratch::Scratch;
+use crate::{block_on, output};
 
 /// The name under which saved snapshots are encrypted. A file may be renamed, so readers accept any.
 const NAME: &str = "snapshot";
@@ -20,58 +22,101 @@ const NAME: &str = "snapshot";
 /// The key of an encrypted snapshot.
 #[derive(Debug, clap::Args)]
 pub struct KeyArg {
-    /// Key file of an encrypted snapshot, from age-keygen
+    /// Key file of an encrypted snapshot, from age-keygen [default: $ETCD_BACKUP_KEY_FILE]
     #[arg(long, value_name = "FILE")]
-    backup_key_file: Option<PathBuf>,
+    backup_key_file: Option<OsString>,
 }
 
 /// A snapshot as an unencrypted local file.
 pub struct LocalFile {
     /// The file.
     pub path: PathBuf,
-    _copy: Option<Scratch>,
+    copy: Option<Scratch>,
 }
 
 impl KeyArg {
-    /// The keys, if any were given.
-    pub fn read(&self) -> Result<Option<Keys>, Failure> {
-        let keys = self.backup_key_file.as_deref().map(Keys::read).transpose();
-        keys.map_err(|error| Failure::refused(error.to_string()))
+    /// An empty name counts as none, as it does for the server.
+    fn file(&self) -> Option<OsString> {
+        let file = self.backup_key_file.clone();
+        let file = file.or_else(|| std::env::var_os("ETCD_BACKUP_KEY_FILE"));
+        file.filter(|file| !file.is_empty())
     }
 
-    /// Downloads and decrypts `file` as far as that is needed.
+    /// The keys, if any were given.
+    pub fn read(&self) -> Result<Option<Keys>, Failure> {
+        let keys = self.file().map(|file| Keys::read(file.as_ref()));
+        keys.transpose()
+            .map_err(|error| Failure::refused(error.to_string()))
+    }
+
+    /// Downloads, decompresses and decrypts `file` as far as that is needed.
     pub fn local(
         &self,
         file: &Path,
-        scratch: impl FnOnce() -> Result<Scratch, Failure>,
+        scratch: impl Fn() -> Result<Scratch, Failure>,
     ) -> Result<LocalFile, Failure> {
-        let (keys, mut path) = (self.read()?, file.to_owned());
-        let url = file.to_str().filter(|text| text.starts_with("s3://"));
-        if url.is_none() && keys.is_none() {
-            return Ok(LocalFile { path, _copy: None });
+        let name = readable(file);
+        let mut local = LocalFile {
+            path: file.to_owned(),
+            copy: None,
+        };
+        if let Some(url) = file.to_str().filter(|text| text.starts_with("s3://")) {
+            local.replace(&scratch, |_, to| block_on(download(url, to)))?;
         }
-        let scratch = scratch()?;
-        if let Some(url) = url {
-            path = scratch.0.join("download");
-            block_on(download(url, &path))?;
-        }
-        if let Some(keys) = keys {
-            let encrypted = std::mem::replace(&mut path, scratch.0.join("snapshot.db"));
-            decrypt(&keys, &encrypted, &path).map_err(|error| match error {
-                DecryptError::Rejected(reason) => Failure::refused(format!("{} {reason}", readable(file))),
-                DecryptError::Io(error) => {
-                    Failure::refused(format!("cannot decrypt {}: {error}", readable(file)))
-                }
+        if local.wrapping() == Some(Wrapping::Gzip) {
+            local.replace(&scratch, |from, to| {
+                let unpack = || gunzip(&mut File::open(from)?, &mut BufWriter::new(create(to)?));
+                unpack().map_err(|error| Failure::refused(format!("cannot decompress {name}: {error}")))
             })?;
-            if url.is_some() {
-                // The scratch directory goes at the end in any case.
-                let _ = fs::remove_file(encrypted);
-            }
         }
-        Ok(LocalFile {
-            path,
-            _copy: Some(scratch),
-        })
+        let wrapping = local.wrapping();
+        // The flag demands an authentic file. The variable is also set for the archive, so it only offers the keys.
+        let needs_keys = match wrapping {
+            Some(wrapping) => wrapping == Wrapping::Encrypted,
+            None => self.backup_key_file.is_some(),
+        };
+        let keys = if needs_keys { self.read()? } else { None };
+        match (keys, wrapping) {
+            (Some(keys), _) => local.replace(&scratch, |from, to| {
+                decrypt(&keys, from, to).map_err(|error| match error {
+                    DecryptError::Rejected(reason) => Failure::refused(format!("{name} {reason}")),
+                    DecryptError::Io(error) => Failure::refused(format!("cannot decrypt {name}: {error}")),
+                })
+            })?,
+            (None, Some(wrapping)) => return Err(Failure::refused(format!("{name} {wrapping}"))),
+            (None, None) if self.file().is_some() && local.path.is_file() => {
+                output::report(&format!("warning: {name} {}", Rejection::Unencrypted));
+            }
+            (None, None) => {}
+        }
+        Ok(local)
+    }
+}
+
+impl LocalFile {
+    /// A file that cannot be opened has none. Its reader reports that.
+    fn wrapping(&self) -> Option<Wrapping> {
+        // Opening a pipe twice would lose its content.
+        let file = self.path.is_file().then(|| File::open(&self.path))?;
+        Wrapping::of(&file.ok()?)
+    }
+
+    /// Continues with the copy that `convert` makes of the file, and deletes any earlier copy.
+    fn replace(
+        &mut self,
+        scratch: &impl Fn() -> Result<Scratch, Failure>,
+        convert: impl FnOnce(&Path, &Path) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let scratch = match self.copy.take() {
+            Some(scratch) => scratch,
+            None => scratch()?,
+        };
+        let (part, path) = (scratch.0.join("snapshot.part"), scratch.0.join("snapshot.db"));
+        convert(&self.path, &part)?;
+        fs::rename(&part, &path)
+            .map_err(|error| Failure::refused(format!("cannot write {}: {error}", readable(&path))))?;
+        (self.path, self.copy) = (path, Some(scratch));
+        Ok(())
     }
 }
 
@@ -85,6 +130,7 @@ async fn download(url: &str, path: &Path) -> Result<(), Failure> {
     let archive = Archive::open(folder).map_err(|error| failed(&error))?;
     let mut file = create(path).map_err(|error| failed(&error))?;
     archive
+        .with_exact_path()
         .download(name, &mut file)
         .await
         .map_err(|error| failed(&error))

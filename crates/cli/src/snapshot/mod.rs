@@ -40,21 +40,19 @@ async fn save(args: SaveArgs) -> Result<(), Failure> {
     let file = readable(&args.file);
     let cluster = Cluster::new(&args.client)?;
     let keys = args.key.read()?;
-    if keys.is_none() && std::env::var_os("ETCD_BACKUP_KEY_FILE").is_some_and(|file| !file.is_empty()) {
-        output::report(
-            "warning: a snapshot is encrypted only with --backup-key-file, not with ETCD_BACKUP_KEY_FILE",
-        );
-    }
-    let fetched = match keys {
+    let fetched = match &keys {
         None => fetch(&cluster, &args.file).await,
         Some(keys) => {
             let scratch = Scratch::temporary()?;
             let copy = scratch.0.join("snapshot.db");
             let fetched = fetch(&cluster, &copy).await;
-            fetched.and_then(|fetched| file::encrypt(&keys, &copy, &args.file).map(|()| fetched))
+            fetched.and_then(|fetched| file::encrypt(keys, &copy, &args.file).map(|()| fetched))
         }
     };
     let (Downloaded { summary, version }, reserved) = fetched.map_err(|failure| failure.or_in_etcdctl(5))?;
+    if let Some(keys) = keys {
+        eprintln!("The snapshot is encrypted with the key {}...", keys.id());
+    }
     let text = match args.client.form() {
         Form::Etcdctl(_) if version.is_empty() => format!("Snapshot saved at {file}\n"),
         Form::Etcdctl(_) => format!("Snapshot saved at {file}\nServer version {version}\n"),

@@ -155,6 +155,21 @@ async fn a_path_is_kept_as_given_unless_an_earlier_release_has_encoded_it() {
 }
 
 #[tokio::test]
+async fn an_object_is_requested_under_its_name_as_given() {
+    let answer = async |request: Request<Incoming>| {
+        let is_right = request
+            .uri()
+            .path()
+            .ends_with("/z%C3%BCrich/etcd~1%20%C3%A4%2541.db");
+        Some(reply(if is_right { 200 } else { 400 }, "database"))
+    };
+    let (archive, _) = archive_at("zürich", answer).await;
+    let (archive, mut content) = (archive.with_exact_path(), Vec::new());
+    archive.download("etcd~1 ä%41.db", &mut content).await.unwrap();
+    assert_eq!(content, b"database");
+}
+
+#[tokio::test]
 async fn an_upload_is_aborted_when_a_part_is_refused() {
     let (archive, log) =
         archive(async |request: Request<Incoming>| (request.method() == Method::PUT).then(|| reply(400, "")))

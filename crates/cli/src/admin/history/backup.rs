@@ -16,12 +16,20 @@ use crate::scratch::Scratch;
 /// Progress is shown after this many revisions.
 const PROGRESS_EVERY: u64 = 1000;
 
-/// Returns the page, and the timeline that it is from.
+/// A page of history, and where it was found.
+pub struct Found {
+    pub page: DetailedHistory,
+    pub timeline: u64,
+    /// Changes up to this revision are from the history of the snapshot that has it.
+    pub base_revision: i64,
+}
+
+/// Reads one page.
 pub async fn read(
     archive: &Archive,
     mut timeline: Option<u64>,
     request: &HistoryRequest,
-) -> Result<(DetailedHistory, u64), Failure> {
+) -> Result<Found, Failure> {
     let query = Query::new(request).map_err(|error| Failure::usage(error.to_string()))?;
     let scratch = Scratch::temporary()?;
     let (mut history, mut page) = (History::default(), query.page());
@@ -45,7 +53,11 @@ pub async fn read(
             history.compacted_revision = oldest;
         }
         if is_oldest || first <= 1 || page.has_more() {
-            return Ok((page.complete(history), state.timeline));
+            return Ok(Found {
+                page: page.complete(history),
+                timeline: state.timeline,
+                base_revision: first,
+            });
         }
         (timeline, moment) = (Some(state.timeline), Moment::Revision(first));
     }

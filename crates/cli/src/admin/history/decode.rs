@@ -15,8 +15,9 @@ use crate::client::{Cluster, Failure};
 use crate::output;
 use crate::scratch::Scratch;
 
-/// The lines to print below each change. Deletes and summaries of several keys have none.
-pub async fn values(changes: &[Change], args: &Args) -> Result<Vec<String>, Failure> {
+/// The lines to print below each change. Deletes and summaries of several keys have none. A backup is not read
+/// further back than the state at `base_revision`.
+pub async fn values(changes: &[Change], base_revision: i64, args: &Args) -> Result<Vec<String>, Failure> {
     let is_etcd = args.keyspace == Some(Choice::Etcd);
     let mut texts = vec![String::new(); changes.len()];
     let puts = changes
@@ -31,7 +32,7 @@ pub async fn values(changes: &[Change], args: &Args) -> Result<Vec<String>, Fail
             let usable = state
                 .take()
                 .filter(|state| state.kv.horizons().of_key(&change.key) <= change.revision);
-            let moment = Moment::Revision(change.revision);
+            let moment = Moment::Revision(change.revision.max(base_revision));
             let state = state.insert(match usable {
                 Some(state) => state,
                 None => Opened::restore(&scratch, &archive, args.source.backup, moment, None).await?,
