@@ -300,6 +300,15 @@ groups:
             The log of {{ $labels.instance }} has the error. Check that its --backup-to is mounted, and run
             `quorate backup verify`.
 
+      # The keys differ during the rolling restart that changes them.
+      - alert: QuorateBackupKeysDiffer
+        expr: count by (job, cluster) (count by (job, cluster, key) (quorate_backup_key_info{job=~".*quorate.*"})) > 1
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: The members do not encrypt the backup with the same key.
+          description: "The backup of {{ $labels.job }} stops when a member without the key leads. `quorate doctor` names the members."
+
       - alert: QuorateEmptyStart
         expr: max by (job, cluster) (quorate_backup_empty_start{job=~".*quorate.*"}) > 0
         labels: {severity: critical}

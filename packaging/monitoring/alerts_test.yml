@@ -556,6 +556,24 @@ tests:
       - {alertname: QuorateBackupLoss, eval_time: 13m}
 
   - interval: 1m
+    name: a member of one cluster lacks the backup key, and another cluster changes its key
+    input_series:
+      - {series: 'quorate_backup_key_info{job="quorate", cluster="a", instance="n1", key="age1a"}', values: "1x40"}
+      - {series: 'quorate_backup_key_info{job="quorate", cluster="a", instance="n2", key="none"}', values: "1x40"}
+      - {series: 'quorate_backup_key_info{job="quorate", cluster="b", instance="m1", key="age1c"}', values: "1x40"}
+      - {series: 'quorate_backup_key_info{job="quorate", cluster="b", instance="m2", key="age1b"}', values: "1x10 stale"}
+      - {series: 'quorate_backup_key_info{job="quorate", cluster="b", instance="m2", key="age1c"}', values: "_x11 1x29"}
+    alert_rule_test:
+      - {alertname: QuorateBackupKeysDiffer, eval_time: 10m}
+      - alertname: QuorateBackupKeysDiffer
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: quorate, cluster: a}
+            exp_annotations:
+              summary: The members do not encrypt the backup with the same key.
+              description: The backup of quorate stops when a member without the key leads. `quorate doctor` names the members.
+
+  - interval: 1m
     name: one cluster has started empty, until its earlier timeline is removed
     input_series:
       - {series: 'quorate_backup_empty_start{job="quorate", cluster="a", instance="n1"}', values: "1x20 0"}

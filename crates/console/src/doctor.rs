@@ -5,6 +5,7 @@
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod audit;
+mod backup_key;
 mod clients;
 #[cfg(test)]
 mod conditions;
@@ -131,6 +132,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("backup", |it, check| {
         storage::empty_start(it.vitals.values().find_map(|it| it.abandoned_timeline), check);
         storage::backup(&it.cluster, check);
+        backup_key::describe(&it.cluster, check);
     }),
     ("audit", audit::audit),
     ("certificates", |it, check| {

@@ -300,6 +300,21 @@ const CONDITIONS: &[Condition] = &[
         let follower = &mut report(&mut it.members, 2).backup;
         follower.insert(BackupState::default()).error = Some("the timeline is missing".into());
     }),
+    (
+        &[
+            "QuorateBackupKeysDiffer",
+            "`refusing to write the backup in clear text`",
+        ],
+        "settings",
+        Warning,
+        |it| {
+            for (id, key) in [(1, ""), (2, "age1key")] {
+                report(&mut it.members, id)
+                    .settings
+                    .insert("backup-key-file".into(), key.into());
+            }
+        },
+    ),
     (&["QuorateEmptyStart"], "backup", Critical, |it| {
         it.vitals.abandoned_timeline = Some(1)
     }),

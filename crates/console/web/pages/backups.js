@@ -7,7 +7,7 @@ import { monitor, newestReport, subscribe } from "../core/monitor.js";
 import { live, state } from "../ui/states.js";
 import { time, unknown } from "../ui/text.js";
 import { badge, card, notice, pageHeader, stats, table } from "../ui/widgets.js";
-/** @import { Backups, Cluster, Timeline } from "../api.js" */
+/** @import { Backups, Cluster, MemberReport, Timeline } from "../api.js" */
 /** @import { Section } from "../ui/shell.js" */
 
 /** @type {Section["open"]} */
@@ -22,7 +22,9 @@ export function backupsPage(_, signal) {
 
 /** @param {Cluster} cluster */
 function progress(cluster) {
-  const states = cluster.members.flatMap(({ name, report }) => (report?.backup ? { name, ...report.backup } : []));
+  const states = cluster.members.flatMap(({ name, report }) =>
+    report?.backup ? { name, key: keyInUse(report), ...report.backup } : [],
+  );
   if (states.length === 0) return null;
   const writer = states.find(({ writing }) => writing);
   const newest = writer ?? states.toSorted((a, b) => (b.archived_revision ?? 0) - (a.archived_revision ?? 0))[0];
@@ -35,12 +37,31 @@ function progress(cluster) {
       revision && `the store is at ${count(revision)}`,
     ],
     ["Complete until", time(newest.complete_until)],
+    ["Encryption key", writer?.key ?? unknown()],
   ]);
   const errors = states.map(
     ({ name, error }) =>
       error !== null && notice("critical", h("strong", null, `The backup fails on ${name}. `), sentence(error)),
   );
-  return [errors, h("div", "card", figures)];
+  const known = states.filter(({ key }) => key !== null);
+  const disagreement =
+    known.some(({ key }) => key !== known[0].key) &&
+    notice(
+      "warning",
+      h("strong", null, "The members' encryption keys differ. "),
+      `${known.map(({ name, key }) => `${name}: ${key}`).join(", ")}.`,
+    );
+  return [errors, disagreement, h("div", "card", figures)];
+}
+
+/**
+ * The key with which a member encrypts the backup when it leads. Version 0.3.0 does not report it.
+ * @param {MemberReport} report
+ */
+function keyInUse({ settings }) {
+  if (!("backup-key-file" in settings)) return null;
+  const [key] = settings["backup-key-file"].split(" ");
+  return key === "" || settings["backup-unencrypted"] === "true" ? "None" : `${key}…`;
 }
 
 /** @param {Backups} backups */
