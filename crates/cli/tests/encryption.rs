@@ -143,6 +143,9 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
     it.save("", 1).await;
     quorate_ok(&["put", "early", SECRET, "--endpoints", &it.server.url()]);
     let clear = it.save("", 1).await;
+    // This change is left to the encrypted timeline, which must replay it from the parent's snapshot.
+    it.put();
+    it.server.kill();
     it.restart(&first).await;
     let encrypted = it.save(&first, 2).await;
     let both = it.key_file("both", &[&first]);
@@ -163,7 +166,7 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
         &String::from_utf8_lossy(&status.stdout),
         &["Changed the key of", "Encrypted with the key age1"],
     );
-    for revision in ["5", "6"] {
+    for revision in ["5", "6", "7"] {
         ends(
             &it.backup("verify", &both, &["--at", revision, "--allow-unencrypted"]),
             0,
@@ -190,9 +193,9 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
         "--backup-key-file",
         &both,
     ];
-    assert_eq!(quorate_ok(&history).matches("put key").count(), 4);
+    assert_eq!(quorate_ok(&history).matches("put key").count(), 5);
     // Without trust in the first timeline, its changes come from the history in the first encrypted snapshot.
-    for (key, count) in [("key", 3), ("early", 1)] {
+    for (key, count) in [("key", 4), ("early", 1)] {
         let args = [
             "history",
             key,
@@ -523,7 +526,7 @@ async fn a_leader_without_the_key_writes_nothing_while_a_follower_has_it() {
         &["quorate_backup_key_info{key=\"age1"],
     );
 
-    // Stopping the member with the key does not turn encryption off, and a leader that starts asks before it writes.
+    // Stopping the member with the key does not turn encryption off.
     let refuses_rounds = async |key: &str| {
         crate::common::quorate_until_ok(&["put", key, SECRET, "--endpoints", &url]).await;
         let failures = || {
@@ -545,9 +548,15 @@ async fn a_leader_without_the_key_writes_nothing_while_a_follower_has_it() {
     cluster.servers[1].start_and_serve().await;
     cluster.servers[2].kill();
     cluster.servers[0].kill();
+    // A new leader asks before it writes. An empty location, such as an unmounted share, tells it nothing.
+    let unshared = it.dir.0.join("unshared");
+    cluster.servers[0].explain("damaged-backup");
+    cluster.servers[0].add_flag(&format!("--backup-to={}", unshared.display()));
     cluster.servers[0].start_and_serve().await;
     leads(&cluster, 0).await;
     refuses_rounds("after a restart").await;
+    assert!(files(&unshared).is_empty());
+    cluster.servers[0].add_flag(&format!("--backup-to={}", it.archive));
 
     // The entries were retained, so the backup continues without a gap.
     for at in [0, 2] {

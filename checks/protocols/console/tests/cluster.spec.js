@@ -114,6 +114,7 @@ test("activity shows requests, watchers, leases and locks, and backups show thei
   await expect(page.getByRole("row", { name: "Waiter 1" })).toContainText("b2");
 
   await link(page, "Backups").click();
+  await expect(page.locator("dt:text-is('Encryption key') + dd")).toHaveText("None");
   await expect(async () => {
     await page.reload();
     await expect(page.getByText("Restorable from").first()).toBeVisible({ timeout: 5000 });
