@@ -5,6 +5,7 @@ Then run certificate_forms.py, which checks every expectation against a real etc
 """
 
 import json
+import ssl
 import subprocess
 import sys
 import tempfile
@@ -28,6 +29,23 @@ policy = policy
 [policy]
 commonName = supplied
 """
+
+
+def encode(tag: int, value: bytes) -> bytes:
+    length = len(value).to_bytes(1 if len(value) < 256 else 2)
+    return bytes([tag] if len(value) < 128 else [tag, 128 + len(length)]) + length + value
+
+
+def contents(der: bytes) -> bytes:
+    """The contents of the first DER value."""
+    start = 2 + max(der[1] - 128, 0)
+    return der[start : start + (int.from_bytes(der[2:start]) or der[1])]
+
+
+def split(der: bytes) -> tuple[bytes, bytes]:
+    """The first DER value, and what follows it."""
+    first = encode(der[0], contents(der))
+    return first, der[len(first) :]
 
 
 @dataclass(frozen=True)
@@ -97,6 +115,26 @@ class Generator:
             sys.exit("this OpenSSL does not make version 1 certificates: use 3.0 or 3.1")
         return Cert(file, key, subject)
 
+    def patch(self, cert: Cert, issuer: Cert, old: bytes, new: bytes) -> Cert:
+        """Replaces some bytes with what OpenSSL 3 would not write, and signs the certificate again."""
+        signed, rest = split(contents(ssl.PEM_cert_to_DER_cert(self.files[cert.file])))
+        assert contents(signed).count(old) == 1
+        signed = encode(0x30, contents(signed).replace(old, new))
+        (self.dir / "signed").write_bytes(signed)
+        self.openssl(f"dgst -sha256 -sign {issuer.key} -out signature signed")
+        der = encode(0x30, signed + split(rest)[0] + encode(3, b"\0" + (self.dir / "signature").read_bytes()))
+        return Cert(self.save(f"{len(self.files)}.crt", ssl.DER_cert_to_PEM_cert(der)), cert.key, cert.subject)
+
+    def with_serial(self, issuer: Cert, serial: bytes, *extensions: str) -> Cert:
+        cert = self.issue(issuer, *extensions)
+        version, rest = split(contents(contents(ssl.PEM_cert_to_DER_cert(self.files[cert.file]))))
+        return self.patch(cert, issuer, version + split(rest)[0], version + encode(2, serial))
+
+    def repeat(self, issuer: Cert, arc: int, value: str, *extensions: str, subject: str = "leaf", key: str = "P-256") -> Cert:
+        """With a second copy of the extension 2.5.29.ARC, as `-addext` of OpenSSL 1.1.1 makes it."""
+        cert = self.issue(issuer, *extensions, f"2.5.29.99=DER:{value}", subject=subject, key=key)
+        return self.patch(cert, issuer, bytes([6, 3, 0x55, 0x1D, 99]), bytes([6, 3, 0x55, 0x1D, arc]))
+
     def authority(self, *extensions: str, key: str = "P-256.ca", expired: bool = False) -> Cert:
         return self.issue(None, *extensions, subject="ca", key=key, expired=expired)
 
@@ -114,11 +152,11 @@ class Generator:
         refusal: str | None = None,
         crl: str | None = None,
         host: str | None = HOST,
-        only_etcd_accepts: bool = False,
+        etcd_differs: bool = False,
     ) -> None:
         files = [cert.file for cert in chain]
         roots = [cert.file for cert in trusted]
-        etcd_accepts = refusal is None or only_etcd_accepts
+        etcd_accepts = (refusal is None) != etcd_differs
         self.cases.append(Case(name, files, chain[0].key, roots, crl, host, refusal, etcd_accepts))
 
     def form(
@@ -193,10 +231,30 @@ class Generator:
         self.case("excluded name", [leaf], [excludes], "do not permit")
         self.case("excluded name with CA:TRUE", [self.issue(ca, NAMES, CA)], [excludes], "do not permit")
         self.case("short wildcard over an excluded name", [wildcard], [excludes], "name constraints")
-        self.case("permitted short wildcard", [wildcard], [permits], "full host names", only_etcd_accepts=True)
+        self.case("permitted short wildcard", [wildcard], [permits], "full host names", etcd_differs=True)
         self.case("short wildcard for its parent", [wildcard], [ca], "name", host="members")
         self.case("short wildcard for another domain", [wildcard], [ca], "name", host="n1.others")
         self.case("bare wildcard", [self.issue(ca, "subjectAltName=DNS:*")], [ca], "name", host="members")
+
+    def flaws(self) -> None:
+        """Forms that etcd refuses. Quorate accepts those whose identity and constraints are unambiguous."""
+        ca = self.authority(CA)
+        negative, revoked = (self.with_serial(ca, serial, NAMES) for serial in (b"\xcf\x01", b"\xcf\x02"))
+        crl = self.revoke(ca, revoked)
+        self.case("negative serial", [negative], [ca], crl=crl, etcd_differs=True)
+        self.case("negative serial: revoked", [revoked], [ca], "is revoked", crl)
+        printable = self.patch(self.issue(ca, NAMES, subject="my_app"), ca, b"\x0c\x06my_app", b"\x13\x06my_app")
+        self.case("underscore in a PrintableString", [printable], [ca], etcd_differs=True)
+        identifiers = self.repeat(ca, 14, "040101", NAMES, "subjectKeyIdentifier=hash")
+        self.case("two key identifiers", [identifiers], [ca], etcd_differs=True)
+        self.case("different names twice", [self.repeat(ca, 17, "3003820161", NAMES)], [ca], "repeats the extension 2.5.29.17")
+        client = self.repeat(ca, 37, "30060604551d2500", "extendedKeyUsage=anyExtendedKeyUsage")
+        self.case("client with its usage twice", [client], [ca], host=None, etcd_differs=True)
+        long = self.with_serial(ca, bytes([1] * 30), "extendedKeyUsage=anyExtendedKeyUsage")
+        self.case("client with a long serial", [long], [ca], host=None)
+        for name, value, refusal in [("CA:TRUE twice", "30030101ff", None), ("CA:TRUE and CA:FALSE", "3000", "repeats")]:
+            middle = self.repeat(ca, 19, value, CA, subject="middle", key="P-256.other")
+            self.case(f"intermediate with {name}", [self.issue(middle, NAMES), middle], [ca], refusal, etcd_differs=not refusal)
 
     def unsupported(self) -> None:
         """Forms that are refused with their cause."""
@@ -206,9 +264,9 @@ class Generator:
         pinned = self.issue(None, NAMES, CA, unknown)
         self.case("self-signed with an unknown critical extension", [pinned], [pinned], "extension 1.2.3.4")
         self.case("SHA-1", [self.issue(ca, NAMES, digest="sha1")], [ca], "SHA-1")
-        self.case("RSA-1024 CA", [self.issue(rsa, NAMES)], [rsa], "1024-bit", only_etcd_accepts=True)
+        self.case("RSA-1024 CA", [self.issue(rsa, NAMES)], [rsa], "1024-bit", etcd_differs=True)
         constrained = self.issue(ca, NAMES, "policyConstraints=critical,inhibitPolicyMapping:1")
-        self.case("policy constraints", [constrained], [ca], "extension 2.5.29.36", only_etcd_accepts=True)
+        self.case("policy constraints", [constrained], [ca], "extension 2.5.29.36", etcd_differs=True)
 
 
 def main() -> None:
@@ -228,6 +286,7 @@ def main() -> None:
         make.self_signed("self-signed with CA:FALSE", NAMES, NOT_CA)
         make.self_signed("self-signed version 1")
         make.issuers()
+        make.flaws()
         make.unsupported()
     used = {name for case in make.cases for name in [*case.chain, case.key, *case.trusted, case.crl]}
     cases = ",\n".join(json.dumps(asdict(case)) for case in make.cases)

@@ -2,6 +2,7 @@
 
 Usage: python3 -m checks.protocols.etcd.certificate_forms QUORATE ETCD
 ETCD must be 3.7 or later: older releases of Go accept more. Ends with exit code 1 if a verdict is unexpected.
+A deliberate difference is expected too, and is listed in the output.
 """
 
 import base64
@@ -81,6 +82,9 @@ def main() -> None:
                 for case in cases:
                     expected = case.etcd_accepts if kind == "etcd" else case.refusal is None
                     report.equal(f"whether {kind} accepts {case.name}", is_accepted(port, case, files), expected)
+    for case in (case for cases in by_server.values() for case in cases):
+        if case.etcd_accepts != (case.refusal is None):
+            print(f"only {'etcd' if case.etcd_accepts else 'Quorate'} is to accept: {case.name}")
     sys.exit(report.finish())
 
 

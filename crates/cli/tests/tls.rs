@@ -9,8 +9,8 @@ use std::process::Command;
 use common::certs::Certs;
 use common::{Cluster, Server, free_port, http_get, quorate, quorate_ok, refuses, says, wait_for};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertifiedIssuer, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
-    KeyUsagePurpose,
+    BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, DnType, ExtendedKeyUsagePurpose,
+    IsCa, KeyPair, KeyUsagePurpose,
 };
 
 /// An authority, with its certificate in a file.
@@ -22,7 +22,12 @@ struct Authority {
 
 impl Authority {
     fn new(dir: &Path, name: &str) -> Authority {
+        Authority::with(dir, name, Vec::new())
+    }
+
+    fn with(dir: &Path, name: &str, extensions: Vec<CustomExtension>) -> Authority {
         let mut params = CertificateParams::new([]).expect("parameters");
+        params.custom_extensions = extensions;
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.distinguished_name.push(DnType::CommonName, name);
         let key = KeyPair::generate().expect("a key");
@@ -46,6 +51,10 @@ impl Authority {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
         let mut params = CertificateParams::new(hosts).expect("parameters");
         params.distinguished_name.push(DnType::CommonName, name);
+        self.sign(name, params)
+    }
+
+    fn sign(&self, name: &str, mut params: CertificateParams) -> (String, String) {
         params.extended_key_usages = vec![
             ExtendedKeyUsagePurpose::ServerAuth,
             ExtendedKeyUsagePurpose::ClientAuth,
@@ -485,6 +494,88 @@ async fn each_unusable_ca_is_named_at_the_start() {
         faults.len(),
         "{log}"
     );
+}
+
+/// `openssl req -x509 -addext` in version 1.1.1 adds its extension to those of the configuration file.
+fn second_basic_constraints(fields: &[u8]) -> Vec<CustomExtension> {
+    let value = [&[0x30, fields.len() as u8], fields].concat();
+    vec![CustomExtension::from_oid_content(&[2, 5, 29, 19], value)]
+}
+
+#[tokio::test]
+async fn each_flawed_certificate_is_accepted_with_one_warning() {
+    let dir = common::fresh_dir("tls-flaws");
+    let authority = Authority::with(dir.path(), "authority", second_basic_constraints(&[1, 1, 0xff]));
+    let flawed = |file, name: &str| {
+        let mut params = CertificateParams::new(["127.0.0.1".to_owned()]).expect("parameters");
+        params.distinguished_name.push(DnType::CommonName, name);
+        params.custom_extensions = vec![CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]); 2];
+        authority.sign(file, params)
+    };
+    let (cert, key) = flawed("server", "server");
+    let secure = format!("https://127.0.0.1:{}", free_port());
+    let mut server = Server::single(dir.path(), &[]);
+    server.add_flag(&format!("--listen-client-urls={},{secure}", server.url()));
+    for (flag, file) in [
+        ("cert-file", &cert),
+        ("key-file", &key),
+        ("trusted-ca-file", &authority.file),
+    ] {
+        server.add_flag(&format!("--{flag}={file}"));
+    }
+    server.start_and_serve().await;
+    let warnings = || {
+        let log = server.log_text();
+        Vec::from_iter(
+            log.lines()
+                .filter(|line| line.contains("so reissue it"))
+                .map(str::to_owned),
+        )
+    };
+    let at_start = warnings();
+    assert_eq!(at_start.len(), 2, "{at_start:?}");
+    says(&at_start[0], &["warn\t", "authority", "2.5.29.19 more than once"]);
+    says(&at_start[1], &["server", "1.2.3.4 more than once"]);
+
+    let (client, client_key) = flawed("client", &format!("app\n\u{1b}[2J{}", "x".repeat(5000)));
+    let put = || {
+        let options = [
+            "--cacert",
+            &authority.file,
+            "--cert",
+            &client,
+            "--key",
+            &client_key,
+        ];
+        quorate_ok(
+            &[
+                &["put", "k", "v", "--endpoints", &secure, "--dial-timeout=60s"][..],
+                &options,
+            ]
+            .concat(),
+        )
+    };
+    put();
+    fs::write(&authority.file, authority.issuer.pem() + "\n").expect("a file");
+    wait_for("a reload", async || {
+        put();
+        server.log_text().contains("reloaded the TLS").then_some(())
+    })
+    .await;
+    let all = warnings();
+    assert_eq!(all.len(), 3, "{all:?}");
+    says(&all[2], &["app", "xxx", "serial"]);
+    assert!(all[2].len() < 500 && !all[2].contains('\u{1b}'), "{}", all[2]);
+
+    server.kill();
+    let contradictory = Authority::with(dir.path(), "contradictory", second_basic_constraints(&[]));
+    server.add_flag(&format!("--trusted-ca-file={}", contradictory.file));
+    refuses(
+        server.flags(),
+        2,
+        &["no usable CA", "repeats an extension with different values"],
+    )
+    .await;
 }
 
 #[tokio::test]

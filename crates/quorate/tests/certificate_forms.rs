@@ -1,4 +1,4 @@
-//! Certificates in the forms that etcd accepts, valid and with each defect.
+//! Certificates in the forms that etcd or only Quorate accepts, valid and with each defect.
 //!
 //! `checks/protocols/etcd/certificate_cases.py` generates the cases with OpenSSL, and `certificate_forms.py` beside it
 //! checks them against a real etcd.

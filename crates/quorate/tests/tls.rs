@@ -211,19 +211,25 @@ async fn a_certificate_speaks_only_for_the_member_that_it_names() {
 }
 
 #[tokio::test]
-async fn a_version_1_certificate_does_not_speak_for_other_members() {
-    let (authority, at, dir) = (Authority::new(), addresses(3), TempDir::new());
-    let files = TempDir::new();
-    let (client, its_ca) = crate::certificate_forms::client_of("version 1: valid", &files);
-    authority.issue("n1", &[host(&at[0])]);
-    std::fs::copy(its_ca, authority.dir().join("ca.crt")).unwrap();
-    let founded = guide::found::<Count>(1, &at, listen(&at[0]), authority.dir(), dir.path());
-    let node = within(founded).await.unwrap();
-    let answer = greet(&client, &at[0], 2).await.unwrap();
-    let is_refused =
-        matches!(&answer, Answer::Refused { why, .. } if why.contains("presented a client certificate"));
-    assert!(is_refused, "{answer:?}");
-    stop(node).await;
+async fn an_unusual_client_certificate_does_not_speak_for_members() {
+    for case in [
+        "version 1: valid",
+        "client with its usage twice",
+        "client with a long serial",
+    ] {
+        let (authority, at, dir) = (Authority::new(), addresses(3), TempDir::new());
+        let files = TempDir::new();
+        let (client, its_ca) = crate::certificate_forms::client_of(case, &files);
+        authority.issue("n1", &[host(&at[0])]);
+        std::fs::copy(its_ca, authority.dir().join("ca.crt")).unwrap();
+        let founded = guide::found::<Count>(1, &at, listen(&at[0]), authority.dir(), dir.path());
+        let node = within(founded).await.unwrap();
+        let answer = greet(&client, &at[0], 2).await.unwrap();
+        let is_refused =
+            matches!(&answer, Answer::Refused { why, .. } if why.contains("presented a client certificate"));
+        assert!(is_refused, "{case}: {answer:?}");
+        stop(node).await;
+    }
 }
 
 #[tokio::test]

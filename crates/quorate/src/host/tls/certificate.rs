@@ -1,21 +1,13 @@
 //! What a certificate says: its names, how long it is valid and what it is for.
 
-use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
-use rustls::pki_types::CertificateDer;
-use x509_cert::der::Decode;
-use x509_cert::der::oid::ObjectIdentifier;
-use x509_cert::ext::pkix::name::GeneralName;
-use x509_cert::ext::pkix::{ExtendedKeyUsage, SubjectAltName};
-use x509_cert::{Certificate, Version};
+use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::x509::{self, Fields};
+use super::names;
+use super::trust::Purpose;
+use super::x509::{Fields, oid};
 
-const COMMON_NAME: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.4.3");
-const SERVERS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.1");
-const CLIENTS: ObjectIdentifier = ObjectIdentifier::new_unwrap("1.3.6.1.5.5.7.3.2");
-const ANY_PURPOSE: ObjectIdentifier = ObjectIdentifier::new_unwrap("2.5.29.37.0");
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// What this crate looks at in a certificate.
@@ -35,60 +27,28 @@ pub(super) struct Contents {
     pub is_made_for_servers: bool,
 }
 
-fn parse(cert: &CertificateDer<'_>) -> Option<Certificate> {
-    Certificate::from_der(cert).ok()
-}
-
-/// The host name or IP address in a subject alternative name, if it is one.
-fn host(name: &GeneralName) -> Option<String> {
-    match name {
-        GeneralName::DnsName(name) => Some(name.to_string()),
-        GeneralName::IpAddress(bytes) => {
-            let bytes = bytes.as_bytes();
-            let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-            let ip = v4.or_else(|_| <[u8; 16]>::try_from(bytes).map(IpAddr::from));
-            ip.ok().map(|ip| ip.to_string())
-        }
-        _ => None,
-    }
-}
-
 /// The common name of a certificate's subject.
 pub fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
-    let attributes = x509::attributes(Fields::parse(cert)?.subject())?;
-    // Of several common names Go, and so etcd, takes the last. `x509_cert` would sort those of one set.
-    let (_, name) = attributes
-        .into_iter()
-        .rfind(|(oid, _)| *oid == COMMON_NAME.as_bytes())?;
-    Some(name)
+    Fields::parse(cert)?.common_name()
 }
 
 impl Contents {
-    /// `None` for a certificate of a form that only the TLS library understands.
+    /// Reads every certificate that `trust` accepts, since the names decide what its holder may do.
     pub fn of(cert: &CertificateDer<'_>) -> Option<Contents> {
-        let common_name = common_name(cert);
-        let cert = parse(cert)?.tbs_certificate;
-        let names = cert.get::<SubjectAltName>().ok().flatten();
-        let names = names.map_or_else(Vec::new, |(_, names)| names.0);
-        let purposes = cert.get::<ExtendedKeyUsage>().ok().flatten();
-        let serves = |purpose| {
-            let named = |(_, purposes): &(bool, ExtendedKeyUsage)| {
-                purposes.0.iter().any(|oid| [purpose, ANY_PURPOSE].contains(oid))
-            };
-            purposes.as_ref().is_none_or(named)
-        };
-        let is_made_for_servers = match &purposes {
-            Some((_, purposes)) => purposes.0.contains(&SERVERS),
-            None => cert.version == Version::V3,
-        };
+        let cert = Fields::parse(cert)?;
+        let listed = cert.extension(oid::SUBJECT_ALT_NAME).and_then(names::listed);
+        let (not_before, not_after) = cert.validity()?;
+        let time = |time: UnixTime| SystemTime::UNIX_EPOCH + Duration::from_secs(time.as_secs());
         Some(Contents {
-            common_name,
-            hosts: names.iter().filter_map(host).collect(),
-            not_before: cert.validity.not_before.to_system_time(),
-            not_after: cert.validity.not_after.to_system_time(),
-            for_servers: serves(SERVERS),
-            for_clients: serves(CLIENTS),
-            is_made_for_servers,
+            common_name: cert.common_name(),
+            hosts: listed.into_iter().flatten().filter_map(names::host).collect(),
+            not_before: time(not_before),
+            not_after: time(not_after),
+            for_servers: Purpose::Server.is_allowed_by(&cert),
+            for_clients: Purpose::Client.is_allowed_by(&cert),
+            is_made_for_servers: cert
+                .has_usage(Purpose::Server.usage())
+                .unwrap_or(!cert.is_version_1),
         })
     }
 
@@ -142,8 +102,8 @@ fn days(span: Duration) -> u64 {
 /// The index of the certificate that issued `cert`. `others` must not contain `cert`, which may be
 /// self-signed.
 pub(super) fn issuer_among(cert: &CertificateDer<'_>, others: &[CertificateDer<'_>]) -> Option<usize> {
-    let issuer = parse(cert)?.tbs_certificate.issuer;
+    let issuer = Fields::parse(cert)?.issuer();
     others
         .iter()
-        .position(|other| parse(other).is_some_and(|other| other.tbs_certificate.subject == issuer))
+        .position(|other| Fields::parse(other).is_some_and(|other| other.subject() == issuer))
 }

@@ -14,9 +14,11 @@ use rustls::{ClientConfig, Error, ServerConfig, SupportedProtocolVersion};
 use super::certificate::Contents;
 use super::crypto::{self, FAST_GROUPS};
 use super::files::{self, TlsError};
+use super::flaws::Warnings;
 use super::system;
 use super::trust::{Purpose, TrustStore};
 use super::verify::{Accepted, AllowedNames, Clients, Servers};
+use super::x509::Fields;
 
 /// The files and rules for TLS connections. Every field is optional. A client needs a certificate only if the
 /// server demands one.
@@ -135,7 +137,7 @@ impl TlsOptions {
     }
 
     /// Reads all files.
-    pub(super) fn load(&self) -> Result<Configs, TlsError> {
+    pub(super) fn load(&self, warnings: &Arc<Warnings>) -> Result<Configs, TlsError> {
         let provider = self.provider()?;
         let identity = |pair: &Option<(PathBuf, PathBuf)>| {
             let load = |(cert, key): &(PathBuf, PathBuf)| files::identity(cert, key);
@@ -143,7 +145,11 @@ impl TlsOptions {
         };
         let own = identity(&self.identity)?;
         let outgoing = identity(&self.client_identity)?.or_else(|| own.clone());
-        let trust = self.trust()?;
+        let trust = self.trust(warnings)?;
+        let chains = own.iter().chain(&outgoing).flat_map(|own| &own.cert);
+        for cert in chains.filter_map(|cert| Fields::parse(cert)) {
+            warnings.check(&cert);
+        }
         let client_file = self.client_identity.as_ref();
         let expires = [
             own.as_ref()
@@ -222,7 +228,7 @@ impl TlsOptions {
             .collect())
     }
 
-    fn trust(&self) -> Result<Option<Arc<TrustStore>>, TlsError> {
+    fn trust(&self, warnings: &Arc<Warnings>) -> Result<Option<Arc<TrustStore>>, TlsError> {
         let Some(file) = &self.authorities else {
             return Ok(None);
         };
@@ -232,11 +238,17 @@ impl TlsOptions {
             files::certificates(file)?
         };
         let lists = self.revocation_list.as_deref().map(files::revocation_lists);
-        let trust = TrustStore::new(certificates, lists.transpose()?.unwrap_or_default());
+        let trust = TrustStore::new(
+            certificates,
+            lists.transpose()?.unwrap_or_default(),
+            warnings.clone(),
+        );
         if trust.is_empty() && !self.trusts_system() {
+            let first = trust.unusable(&[], UnixTime::now()).next();
+            let cause = first.map(|(_, why)| format!(": {why}")).unwrap_or_default();
             return Err(TlsError::Content {
                 file: file.clone(),
-                why: "contains no usable CA certificate".to_owned(),
+                why: format!("contains no usable CA certificate{cause}"),
             });
         }
         // A client may never make a TLS connection, but a server could admit nobody.
@@ -247,6 +259,7 @@ impl TlsOptions {
         // A system's bundle often has expired certificates that nobody uses.
         if !self.trusts_system() {
             self.warn_of_unusable(&trust, file);
+            trust.warn_of_flaws();
         }
         Ok(Some(Arc::new(trust)))
     }

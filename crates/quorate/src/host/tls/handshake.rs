@@ -17,6 +17,7 @@ use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use super::TlsError;
 use super::config::{Configs, Stamp, TlsOptions};
+use super::flaws::Warnings;
 use super::thread::Thread;
 use crate::host::pending_connections::PendingConnections;
 
@@ -36,6 +37,8 @@ pub struct Tls {
     thread: OnceLock<Thread>,
     /// The handshakes that wait for an answer of the other side.
     unanswered: Arc<PendingConnections>,
+    /// Outlives a reload of the files, which must not repeat the warnings.
+    warnings: Arc<Warnings>,
 }
 
 /// What the files held when they were last read.
@@ -60,9 +63,10 @@ impl Tls {
     /// # Errors
     /// If a file cannot be used, or the options make no sense.
     pub fn new(options: TlsOptions) -> Result<Tls, TlsError> {
+        let warnings = Arc::default();
         let current = Current {
             stamps: options.stamps(),
-            configs: options.load()?,
+            configs: options.load(&warnings)?,
             checked: Instant::now(),
             error: None,
         };
@@ -76,6 +80,7 @@ impl Tls {
             current: Mutex::new(current),
             thread: OnceLock::new(),
             unanswered: PendingConnections::new(MAX_UNANSWERED),
+            warnings,
         })
     }
 
@@ -90,7 +95,7 @@ impl Tls {
             current.checked = Instant::now();
             let stamps = self.options.stamps();
             if stamps != current.stamps {
-                match self.options.load() {
+                match self.options.load(&self.warnings) {
                     Ok(configs) => {
                         tracing::info!("reloaded the TLS certificates");
                         (current.configs, current.stamps, current.error) = (configs, stamps, None);

@@ -7,7 +7,7 @@
 //! | the options, and the rustls configurations made from them | `config`: [`TlsOptions`] |
 //! | the CAs of the operating system | `system` |
 //! | which certificates are accepted | `verify`; `trust` checks chains, with the fields that `x509` finds |
-//! | what Go checks and webpki does not | `syntax`, `names`, `policy` |
+//! | what Go checks and webpki does not | `policy`; `flaws` warns of what `syntax` and `names` find |
 //! | signature algorithms, keys and key exchange | `crypto` |
 //! | the handshakes, with certificates that are renewed | `handshake`: [`Tls`]; `thread` runs them |
 //! | errors of a handshake in words for operators | `explain`: [`explain`]; `rejection` |
@@ -26,6 +26,7 @@ mod config;
 mod crypto;
 mod explain;
 mod files;
+mod flaws;
 mod handshake;
 mod names;
 mod policy;

@@ -1,5 +1,5 @@
-//! The syntax of subject alternative names and name constraints, as far as Go checks it. webpki compares the
-//! names with the constraints.
+//! Subject alternative names and name constraints, and their syntax as far as Go checks it. webpki compares the names
+//! with the constraints. It refuses a name if that name, or a constraint of its type, is one that it cannot read.
 
 use std::net::{IpAddr, Ipv6Addr};
 
@@ -18,6 +18,32 @@ pub(super) fn is_known(name: &Name<'_>) -> bool {
     matches!(name.0, EMAIL | DNS | URI | IP)
 }
 
+/// The names in a `subjectAltName`, valid or not. `None` if it is not a list.
+pub(super) fn listed(extension: &[u8]) -> Option<Vec<Name<'_>>> {
+    values(first(tag::SEQUENCE, extension)?)
+}
+
+/// The host name or IP address, if this name is one.
+pub(super) fn host((kind, name): Name<'_>) -> Option<String> {
+    match kind {
+        DNS => ascii(name).map(str::to_owned),
+        IP => {
+            let v4 = <[u8; 4]>::try_from(name).map(IpAddr::from);
+            let ip = v4.or_else(|_| <[u8; 16]>::try_from(name).map(IpAddr::from));
+            ip.ok().map(|ip| ip.to_string())
+        }
+        _ => None,
+    }
+}
+
+/// Whether `nameConstraints` has only an empty list of permitted names. That could mean any name or none.
+pub(super) fn permits_empty_list(extension: &[u8]) -> bool {
+    matches!(
+        first(tag::SEQUENCE, extension),
+        Some([0xa0, 0] | [0xa0, 0, 0xa1, 0])
+    )
+}
+
 /// The names in a `subjectAltName`, unless one is malformed.
 pub(super) fn alternative(extension: &[u8]) -> Option<Vec<Name<'_>>> {
     let is_valid = |&(kind, name): &Name<'_>| match kind {
@@ -26,7 +52,7 @@ pub(super) fn alternative(extension: &[u8]) -> Option<Vec<Name<'_>>> {
         IP => matches!(name.len(), 4 | 16),
         _ => true,
     };
-    values(first(tag::SEQUENCE, extension)?).filter(|names| names.iter().all(is_valid))
+    listed(extension).filter(|names| names.iter().all(is_valid))
 }
 
 /// The permitted and the excluded names in `nameConstraints`, unless there is none or one is malformed.

@@ -6,13 +6,42 @@
 
 use std::collections::BTreeSet;
 
-use super::syntax::natural;
-use super::x509::{Fields, first, leading, oid, sequence_of, tag};
+use super::rejection::Rejection;
+use super::syntax::{self, natural};
+use super::x509::{Extension, Fields, first, leading, oid, sequence_of, tag};
 
 const ANY_POLICY: &[u8] = &[0x55, 0x1d, 32, 0];
 
-/// Whether a path meets the policy constraints in it. It begins with the leaf and excludes the trusted certificate,
-/// whose policies and constraints do not count. `syntax` must have checked each certificate.
+/// The extensions that say how policies apply.
+const RULES: [&[u8]; 3] = [
+    oid::POLICY_CONSTRAINTS,
+    oid::POLICY_MAPPINGS,
+    oid::INHIBIT_ANY_POLICY,
+];
+
+/// Checks a path, which begins with the leaf and excludes the trusted certificate, whose policies and constraints do
+/// not count. Unless a certificate may demand a policy, the policies do not matter either.
+pub(super) fn check(path: &[Fields<'_>]) -> Result<(), Rejection> {
+    let extensions = || path.iter().flat_map(|cert| &cert.extensions);
+    let may_demand = |it: &Extension<'_>| {
+        it.oid == oid::POLICY_CONSTRAINTS
+            && (!syntax::is_well_formed(it) || matches!(first(tag::SEQUENCE, it.value), Some([0x80, ..])))
+    };
+    if !extensions().any(may_demand) {
+        return Ok(());
+    }
+    // Malformed policies need no such check: one that cannot be read satisfies no demand.
+    if let Some(rule) = extensions().find(|it| RULES.contains(&it.oid) && !syntax::is_well_formed(it)) {
+        return Err(Rejection::MalformedExtension(rule.name()));
+    }
+    let all = [&RULES[..], &[oid::CERTIFICATE_POLICIES]].concat();
+    if let Some(extension) = path.iter().find_map(|cert| cert.contradiction(&all)) {
+        return Err(Rejection::Contradiction(extension.name()));
+    }
+    is_satisfied(path).then_some(()).ok_or(Rejection::Policy)
+}
+
+/// Whether a path as in [`check`] meets the policy constraints in it, and does not map `anyPolicy`.
 pub(super) fn is_satisfied(path: &[Fields<'_>]) -> bool {
     // How many more certificates may go without a policy, may map policies, and may use `anyPolicy`.
     let [mut explicit_policy, mut policy_mapping, mut inhibit_any_policy] = [usize::MAX; 3];

@@ -40,15 +40,11 @@ pub(super) enum Rejection {
     )]
     Policy,
     #[error(
-        "or its chain has the same subject, key and names as its trusted CA: add that certificate itself to the local CA file"
-    )]
-    SameAsCa,
-    #[error(
         "or its chain has the unsupported critical extension {0}: reissue it without that, or with it marked non-critical"
     )]
     CriticalExtension(String),
-    #[error("or its chain has an invalid {0}: reissue it")]
-    Malformed(&'static str),
+    #[error("or its chain repeats the extension {0} with different values: reissue it with one of them")]
+    Contradiction(String),
     #[error("or its chain has an invalid extension {0}: reissue it")]
     MalformedExtension(String),
     #[error("or its chain has a {0}-bit RSA key, which is insecure: use a key of at least 2048 bits")]
@@ -110,6 +106,10 @@ pub(super) fn classify(error: webpki::Error, involved: &[Fields<'_>]) -> Certifi
             Some(oid) => Rejection::CriticalExtension(oid),
             None => return CertificateError::UnhandledCriticalExtension,
         },
+        E::ExtensionValueInvalid => match involved.iter().find_map(contradiction) {
+            Some(rejection) => rejection,
+            None => return CertificateError::BadEncoding,
+        },
         E::UnsupportedSignatureAlgorithmContext(_) => {
             let weak = involved.iter().find_map(weak_hash);
             weak.map_or(Rejection::UnsupportedAlgorithm, Rejection::WeakHash)
@@ -126,6 +126,12 @@ pub(super) fn classify(error: webpki::Error, involved: &[Fields<'_>]) -> Certifi
         _ => return CertificateError::BadEncoding,
     };
     rejection.into()
+}
+
+/// Refuses a certificate whose names or constraints depend on which copy of an extension is read.
+pub(super) fn contradiction(cert: &Fields<'_>) -> Option<Rejection> {
+    let extension = cert.contradiction(&oid::NAMES_AND_CONSTRAINTS)?;
+    Some(Rejection::Contradiction(extension.name()))
 }
 
 /// The dotted identifier of a critical extension that is not implemented.

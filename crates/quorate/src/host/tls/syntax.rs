@@ -1,15 +1,14 @@
-//! Refuses the certificates that Go's parser refuses.
+//! Finds what Go's parser refuses in a certificate. Most of that is only a [`Flaw`]; `trust` decides what is refused.
 //!
-//! webpki parses a field only when it needs it, and never sees what `trust` leaves out of its copy. A certificate
-//! with two meanings, such as one with an extension twice, must not get that far. These checks are no stricter
-//! than Go's, which ignores many fields that RFC 5280 defines.
+//! These checks are no stricter than Go's, which ignores many fields that RFC 5280 defines.
 
 use std::collections::BTreeSet;
 
 use rustls::pki_types::alg_id;
+use x509_cert::der::Tag;
 
+use super::flaws::Flaw;
 use super::names;
-use super::rejection::Rejection;
 use super::x509::{self, Extension, Fields, first, leading, oid, sequence_of, tag};
 
 /// Go refuses larger keys in a handshake, since they are expensive to use.
@@ -20,63 +19,81 @@ const ECDSA_P224: &[u8] = &[
     6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 2, 1, 6, 5, 0x2b, 0x81, 4, 0, 33,
 ];
 
-/// Checks the fields of a certificate, and names the first that is malformed.
-pub(super) fn check(cert: &Fields<'_>) -> Result<(), Rejection> {
-    let is_name = |name| x509::attributes(name).is_some_and(|all| all.iter().all(|(oid, _)| is_oid(oid)));
+/// The first field of a certificate that is malformed.
+pub(super) fn flaw(cert: &Fields<'_>) -> Option<Flaw> {
+    let is_name = |name| x509::attributes(name).is_some_and(|all| all.into_iter().all(is_attribute));
+    let is_subject = is_name(cert.subject());
+    if !is_subject && cert.common_name().is_none() {
+        return Some(Flaw::Nameless);
+    }
+    if matches!(cert.serial(), [0x80..=0xff, ..]) {
+        return Some(Flaw::NegativeSerial);
+    }
     let is_signed = first(tag::SEQUENCE, cert.signature_algorithm).is_some_and(is_algorithm)
         && cert.signature_algorithm == cert.signed_algorithm()
         && first(tag::BIT_STRING, cert.signature).is_some_and(is_bit_string);
-    let mut seen = BTreeSet::new();
-    let is_new = |extension: &Extension<'_>| is_oid(extension.oid) && seen.insert(extension.oid.to_vec());
+    let is_period = cert.validity().is_some() && cert.times().into_iter().flatten().all(is_time);
     let fields = [
-        ("serial number", natural(cert.serial()).is_some()),
+        ("serial number", is_integer(cert.serial())),
         ("signature field", is_signed),
+        ("subject", is_subject),
         ("issuer", is_name(cert.issuer())),
-        ("validity period", cert.validity().is_some()),
-        ("subject", is_name(cert.subject())),
+        ("validity period", is_period),
         ("public key", is_key(cert.public_key()) == Some(true)),
-        ("list of extensions", cert.extensions.iter().all(is_new)),
+        (
+            "extension identifier",
+            cert.extensions.iter().all(|extension| is_oid(extension.oid)),
+        ),
     ];
     if let Some((field, _)) = fields.iter().find(|(_, is_valid)| !is_valid) {
-        return Err(Rejection::Malformed(field));
+        return Some(Flaw::Field(field));
     }
-    match cert
-        .extensions
-        .iter()
-        .find(|extension| is_valid(extension) != Some(true))
-    {
-        Some(extension) => Err(Rejection::MalformedExtension(extension.name())),
-        None => Ok(()),
-    }
+    let mut seen = BTreeSet::new();
+    cert.extensions.iter().find_map(|extension| {
+        if !seen.insert(extension.oid) {
+            return Some(Flaw::Repeated(extension.name()));
+        }
+        (!is_well_formed(extension)).then(|| Flaw::Extension(extension.name()))
+    })
 }
 
-/// Refuses a critical extension that Go does not enforce in full.
-pub(super) fn check_critical(cert: &Fields<'_>) -> Result<(), Rejection> {
-    let is_enforced = |extension: &Extension<'_>| match extension.oid {
+/// A critical extension that Go does not enforce in full, and webpki either enforces or safely ignores.
+pub(super) fn critical_flaw(cert: &Fields<'_>) -> Option<Flaw> {
+    let is_flaw = |extension: &&Extension<'_>| match extension.oid {
         oid::SUBJECT_ALT_NAME => {
-            names::alternative(extension.value).is_some_and(|all| all.iter().any(names::is_known))
+            !names::alternative(extension.value).is_some_and(|all| all.iter().any(names::is_known))
         }
         oid::NAME_CONSTRAINTS => {
-            names::constraints(extension.value).is_some_and(|all| all.iter().all(names::is_known))
+            !names::constraints(extension.value).is_some_and(|all| all.iter().all(names::is_known))
         }
-        oid::KEY_USAGE
-        | oid::BASIC_CONSTRAINTS
-        | oid::CRL_DISTRIBUTION_POINTS
-        | oid::CERTIFICATE_POLICIES
-        | oid::POLICY_MAPPINGS
-        | oid::POLICY_CONSTRAINTS
-        | oid::EXTENDED_KEY_USAGE
-        | oid::INHIBIT_ANY_POLICY => true,
-        _ => false,
+        other => other == oid::CERTIFICATE_TIMESTAMPS,
     };
-    match cert
-        .extensions
-        .iter()
-        .find(|extension| extension.critical && !is_enforced(extension))
-    {
-        Some(extension) => Err(Rejection::CriticalExtension(extension.name())),
-        None => Ok(()),
-    }
+    let mut critical = cert.extensions.iter().filter(|extension| extension.critical);
+    critical
+        .find(is_flaw)
+        .map(|extension| Flaw::Critical(extension.name()))
+}
+
+/// Whether Go parses this extension.
+pub(super) fn is_well_formed(extension: &Extension<'_>) -> bool {
+    is_valid(extension) == Some(true)
+}
+
+fn is_attribute((id, kind, bytes): x509::Attribute<'_>) -> bool {
+    is_oid(id)
+        && match Tag::try_from(kind) {
+            Ok(Tag::PrintableString) => x509::is_made_of(bytes, b" &'()*+,-./:=?"),
+            Ok(Tag::NumericString) => bytes.iter().all(|byte| matches!(byte, b' ' | b'0'..=b'9')),
+            Ok(Tag::VisibleString) => false,
+            _ => x509::text(kind, bytes).is_some(),
+        }
+}
+
+/// Go accepts no fraction, no zone of zero hours, and no `GeneralizedTime` without seconds.
+fn is_time((kind, text): (u8, &[u8])) -> bool {
+    let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
+    !matches!(&text[digits..], [b'.', ..] | [_, b'0', b'0', b'0', b'0'])
+        && (kind != u8::from(Tag::GeneralizedTime) || digits == 14)
 }
 
 /// The value of an integer that is not negative and has its shortest encoding. Large values saturate.

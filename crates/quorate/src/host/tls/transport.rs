@@ -180,12 +180,19 @@ pub(crate) fn certificate_of(stream: &dyn Stream) -> Option<Certificate> {
         return None;
     };
     let shown = stream.get_ref().1.peer_certificates()?.first()?;
-    let Contents {
+    let Some(Contents {
         common_name,
         hosts,
         is_made_for_servers,
         ..
-    } = Contents::of(shown)?;
+    }) = Contents::of(shown)
+    else {
+        // `None` would let it speak for any member.
+        return Some(Certificate {
+            is_clients: true,
+            ..Certificate::default()
+        });
+    };
     Some(Certificate {
         is_clients: hosts.is_empty() && !is_made_for_servers && !clients_certificates,
         common_name,

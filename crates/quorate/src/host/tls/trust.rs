@@ -3,18 +3,21 @@
 //! webpki builds the chain and checks signatures, validity periods, name constraints and revocation. It follows
 //! the rules of the public web, which differ from Go's in both directions:
 //!
-//! - It refuses version 1, `CA:TRUE` in a leaf, and critical certificate policies. So it gets a [`Normalized`]
-//!   copy of each certificate, while signatures are checked against the original bytes.
+//! - It refuses version 1, `CA:TRUE` in a leaf, critical certificate policies, and an extension that is repeated with
+//!   the same value. So it gets a [`Normalized`] copy of each certificate, while signatures are checked against the
+//!   original bytes.
 //! - It takes only a name and a key from a trusted certificate. Go also checks that this certificate is valid
 //!   and may issue others, and accepts a leaf that is itself trusted. Those checks are made here.
-//! - It ignores certificate policies, and fields that it does not need. [`policy`], [`syntax`] and [`names`]
-//!   check those.
+//! - It ignores certificate policies, which [`policy`] checks.
+//!
+//! Go also refuses malformed fields that decide nothing. Here those only cause [`Warnings`].
 //!
 //! Two certificates can have the same copy, and then the signature of one vouches for both. So whatever decides
 //! about an intermediate CA must be read from its copy, never from the original.
 
 use std::cell::Cell;
 use std::ptr;
+use std::sync::Arc;
 
 use rustls::pki_types::{
     AlgorithmIdentifier, CertificateDer, InvalidSignature, SignatureVerificationAlgorithm, TrustAnchor,
@@ -28,9 +31,10 @@ use webpki::{
 use x509_cert::der::Tag;
 
 use super::crypto::ALGORITHMS;
+use super::flaws::Warnings;
 use super::rejection::{self, Rejection};
 use super::x509::{self, Fields, oid};
-use super::{names, policy, syntax};
+use super::{names, policy};
 
 /// What a certificate is presented for.
 #[derive(Clone, Copy, Debug)]
@@ -39,22 +43,22 @@ pub(super) enum Purpose {
     Client,
 }
 
+/// The encoded `anyExtendedKeyUsage`.
+const ANY_USAGE: &[u8] = &[0x55, 0x1d, 37, 0];
+
 impl Purpose {
-    /// The encoded extended key usages that allow this: its own, and `anyExtendedKeyUsage`.
-    fn usages(self) -> [&'static [u8]; 2] {
-        let own: &[u8] = match self {
+    /// Its encoded extended key usage.
+    pub fn usage(self) -> &'static [u8] {
+        match self {
             Purpose::Server => &[0x2b, 6, 1, 5, 5, 7, 3, 1],
             Purpose::Client => &[0x2b, 6, 1, 5, 5, 7, 3, 2],
-        };
-        [own, &[0x55, 0x1d, 37, 0]]
+        }
     }
 
-    fn is_allowed_by(self, cert: &Fields<'_>) -> bool {
-        let allows = |usage: &&[u8]| {
-            x509::contents(Tag::ObjectIdentifier, usage).is_some_and(|usage| self.usages().contains(&usage))
-        };
-        cert.extension(oid::EXTENDED_KEY_USAGE)
-            .is_none_or(|usages| x509::elements(usages).is_some_and(|usages| usages.iter().any(allows)))
+    pub fn is_allowed_by(self, cert: &Fields<'_>) -> bool {
+        [self.usage(), ANY_USAGE]
+            .iter()
+            .any(|usage| cert.has_usage(usage).unwrap_or(true))
     }
 }
 
@@ -75,7 +79,7 @@ impl ExtendedKeyUsageValidator for Search {
             return Err(webpki::Error::MaximumPathBuildCallsExceeded);
         }
         let usages = usages.collect::<Result<Vec<_>, _>>()?;
-        let allowed = self.purpose.usages().map(KeyPurposeId::new);
+        let allowed = [self.purpose.usage(), ANY_USAGE].map(KeyPurposeId::new);
         if usages.is_empty() || usages.iter().any(|usage| allowed.contains(usage)) {
             return Ok(());
         }
@@ -93,7 +97,17 @@ pub(super) struct Normalized<'a> {
 impl<'a> Normalized<'a> {
     /// The other side's own certificate. Whether it could also issue certificates is irrelevant.
     pub fn leaf(cert: &'a [u8]) -> Result<Normalized<'a>, CertificateError> {
-        Normalized::new(cert, true).ok_or(CertificateError::BadEncoding)
+        let leaf = Normalized::new(cert, true).ok_or(CertificateError::BadEncoding)?;
+        // webpki would not notice contradictory basic constraints, which the copy may lack.
+        if let Some(rejection) = rejection::contradiction(&leaf.original) {
+            return Err(rejection.into());
+        }
+        // A peer whose hosts are unknown could speak for any member.
+        let mut extensions = leaf.original.extensions.iter();
+        match extensions.find(|it| it.oid == oid::SUBJECT_ALT_NAME && names::listed(it.value).is_none()) {
+            Some(unreadable) => Err(Rejection::MalformedExtension(unreadable.name()).into()),
+            None => Ok(leaf),
+        }
     }
 
     /// A version 1 certificate has no basic constraints, and neither has its copy: webpki refuses that as an
@@ -141,6 +155,7 @@ pub(super) struct TrustStore {
     /// The certificates that were skipped, for [`unusable`](TrustStore::unusable).
     malformed: Vec<CertificateDer<'static>>,
     revocation_lists: Vec<CertRevocationList<'static>>,
+    warnings: Arc<Warnings>,
 }
 
 impl TrustStore {
@@ -148,17 +163,21 @@ impl TrustStore {
     pub fn new(
         certificates: Vec<CertificateDer<'static>>,
         revocation_lists: Vec<CertRevocationList<'static>>,
+        warnings: Arc<Warnings>,
     ) -> TrustStore {
         let mut store = TrustStore {
             revocation_lists,
+            warnings,
             ..TrustStore::default()
         };
         for cert in certificates {
-            let fields =
-                Fields::parse(&cert).filter(|cert| !cert.has_other_fields && syntax::check(cert).is_ok());
-            let anchor = fields.and_then(|_| webpki::anchor_from_trusted_cert(&cert).ok());
+            let anchor_of =
+                |cert: &CertificateDer<'_>| Some(webpki::anchor_from_trusted_cert(cert).ok()?.to_owned());
+            // webpki is more lenient with a trusted certificate of version 1 than with its copy.
+            let anchor = Normalized::new(&cert, false)
+                .and_then(|copy| anchor_of(&cert).or_else(|| anchor_of(&copy.der)));
             if let Some(anchor) = anchor {
-                store.anchors.push(anchor.to_owned());
+                store.anchors.push(anchor);
                 store.certificates.push(cert);
             } else {
                 store.malformed.push(cert);
@@ -184,8 +203,11 @@ impl TrustStore {
             if !cert.may_sign_certificates() {
                 return Some("its key usage lacks keyCertSign");
             }
-            if syntax::check_critical(cert).is_err() {
+            if unknown_critical(cert).is_some() {
                 return Some("it has an unsupported critical extension");
+            }
+            if permits_empty_list(cert).is_some() {
+                return Some("its list of permitted names is empty");
             }
             let mut errors = purposes.iter().map(|purpose| check_usable(cert, *purpose, now));
             Some(match errors.find_map(Result::err)? {
@@ -197,7 +219,19 @@ impl TrustStore {
         };
         let certificates = self.certificates.iter();
         let unusable = certificates.filter_map(move |cert| Some((cert, why_not(&Fields::parse(cert)?)?)));
-        unusable.chain(self.malformed.iter().map(|cert| (cert, "it is malformed")))
+        unusable.chain(self.malformed.iter().map(|cert| {
+            match Fields::parse(cert).as_ref().and_then(rejection::contradiction) {
+                Some(_) => (cert, "it repeats an extension with different values"),
+                None => (cert, "it is malformed"),
+            }
+        }))
+    }
+
+    /// Warns of the flaws of the trusted certificates now, instead of at their first use.
+    pub fn warn_of_flaws(&self) {
+        for cert in self.certificates.iter().filter_map(|cert| Fields::parse(cert)) {
+            self.warnings.check(&cert);
+        }
     }
 
     /// The names of the trusted certificates.
@@ -216,12 +250,7 @@ impl TrustStore {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), CertificateError> {
-        // As in Go, this includes certificates that no path uses.
-        for cert in intermediates.iter().chain([cert]) {
-            syntax::check(&Fields::parse(cert).ok_or(CertificateError::BadEncoding)?)?;
-        }
         let mut presented = vec![Normalized::leaf(cert)?];
-        syntax::check_critical(&presented[0].original)?;
         presented.extend(
             intermediates
                 .iter()
@@ -230,21 +259,25 @@ impl TrustStore {
         let leaf = EndEntityCert::try_from(&presented[0].der);
         let leaf = leaf.map_err(|error| self.classify(error, &presented))?;
         let is_trusted_itself = self.certificates.iter().any(|trusted| trusted[..] == cert[..]);
-        if is_trusted_itself {
+        let path = if is_trusted_itself {
             check_usable(&presented[0].original, purpose, now)?;
+            vec![presented[0].original.clone()]
         } else {
-            self.verify_chain(&leaf, &presented, purpose, now)?;
-        }
-        self.check_listed(&presented, is_trusted_itself)
+            self.verify_chain(&leaf, &presented, purpose, now)?
+        };
+        self.check_listed(&presented, is_trusted_itself)?;
+        self.warnings.check_path(&path, intermediates);
+        Ok(())
     }
 
-    fn verify_chain(
-        &self,
+    /// Returns the originals of the path, from the leaf to the trusted certificate.
+    fn verify_chain<'a>(
+        &'a self,
         leaf: &EndEntityCert<'_>,
-        presented: &[Normalized<'_>],
+        presented: &[Normalized<'a>],
         purpose: Purpose,
         now: UnixTime,
-    ) -> Result<(), CertificateError> {
+    ) -> Result<Vec<Fields<'a>>, CertificateError> {
         let signed = presented
             .iter()
             .map(|cert| Some((Fields::parse(&cert.der)?.signed, cert.original.signed)));
@@ -282,10 +315,26 @@ impl TrustStore {
             revocation,
             Some(&check_path),
         );
-        verified.map(drop).map_err(|error| match refusal.take() {
+        let path = verified.map_err(|error| match refusal.take() {
             Some(why) => why.into(),
             None => self.classify(error, presented),
-        })
+        })?;
+        let original = |copy: &webpki::Cert<'_>| presented.iter().find(|cert| cert.der == copy.der());
+        let issuers = path.intermediate_certificates().filter_map(original);
+        let below = presented[..1]
+            .iter()
+            .chain(issuers)
+            .map(|cert| cert.original.clone());
+        Ok(below.chain([self.root_of(&path)]).collect())
+    }
+
+    fn root_of(&self, path: &VerifiedPath<'_>) -> Fields<'_> {
+        let at = self
+            .anchors
+            .iter()
+            .position(|anchor| ptr::eq(anchor, path.anchor()));
+        let root = at.and_then(|at| Fields::parse(&self.certificates[at]));
+        root.expect("a path ends at an anchor, and `new` has parsed each of them")
     }
 
     /// What Go demands of the issuers in a chain, and webpki does not.
@@ -295,12 +344,7 @@ impl TrustStore {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Rejection> {
-        let at = self
-            .anchors
-            .iter()
-            .position(|anchor| ptr::eq(anchor, path.anchor()));
-        let root = at.and_then(|at| Fields::parse(&self.certificates[at]));
-        let root = root.expect("a path ends at an anchor, and `new` has parsed each of them");
+        let root = self.root_of(path);
         // Version 1 has no way to mark a CA, so being trusted suffices.
         if !root.is_version_1 {
             let constraints = root.ca_constraints().ok_or(Rejection::IssuerNotCa)?;
@@ -316,26 +360,15 @@ impl TrustStore {
         copies.extend(path.intermediate_certificates().map(webpki::Cert::der));
         let parse = |copy| Fields::parse(copy).expect("`Normalized` has encoded it");
         let mut chain: Vec<_> = copies.iter().map(|copy| parse(copy)).collect();
-        // webpki looks for such loops only among the presented certificates.
-        let is_root = |cert: &Fields<'_>| {
-            (cert.subject(), cert.public_key()) == (root.subject(), root.public_key())
-                && cert.extension(oid::SUBJECT_ALT_NAME) == root.extension(oid::SUBJECT_ALT_NAME)
-        };
-        if chain.iter().any(is_root) {
-            return Err(Rejection::SameAsCa);
-        }
-        if !policy::is_satisfied(&chain) {
-            return Err(Rejection::Policy);
-        }
+        policy::check(&chain)?;
         chain.push(root.clone());
         for issuer in &chain[1..] {
-            syntax::check_critical(issuer)?;
+            if let Some(rejection) = unknown_critical(issuer).or_else(|| permits_empty_list(issuer)) {
+                return Err(rejection);
+            }
             if !issuer.may_sign_certificates() {
                 return Err(Rejection::IssuerNotCa);
             }
-        }
-        if !names::are_comparable(&chain) {
-            return Err(Rejection::NameNotComparable);
         }
         check_usable(&root, purpose, now).map_err(|error| match error {
             CertificateError::InvalidPurpose => Rejection::CaPurpose,
@@ -353,9 +386,15 @@ impl TrustStore {
         for (at, Normalized { original, .. }) in presented.iter().enumerate() {
             let by_any_list = at == 0 && is_trusted_itself && original.issuer() == original.subject();
             let issuer = x509::contents(Tag::Sequence, original.issuer());
+            // webpki compares bytes, but a CA may list a padded serial number in its shortest encoding.
+            let serials = [original.serial(), shortest(original.serial())];
             for list in &self.revocation_lists {
                 let applies = by_any_list || issuer == Some(list.issuer());
-                if applies && !matches!(list.find_serial(original.serial()), Ok(None)) {
+                if applies
+                    && serials
+                        .iter()
+                        .any(|serial| !matches!(list.find_serial(serial), Ok(None)))
+                {
                     return Err(CertificateError::Revoked);
                 }
             }
@@ -375,6 +414,43 @@ impl TrustStore {
         involved.extend(trusted.filter(is_issuer));
         rejection::classify(error, &involved)
     }
+}
+
+/// The contents of an integer without padding.
+fn shortest(mut integer: &[u8]) -> &[u8] {
+    while let [0, ..0x80, ..] | [0xff, 0x80..=0xff, ..] = integer {
+        integer = &integer[1..];
+    }
+    if integer.is_empty() { &[0] } else { integer }
+}
+
+/// Refuses a critical extension that may be a constraint which nothing here enforces. webpki does not look for one in a
+/// trusted certificate.
+fn unknown_critical(issuer: &Fields<'_>) -> Option<Rejection> {
+    const HARMLESS: [&[u8]; 8] = [
+        oid::SUBJECT_KEY_ID,
+        oid::AUTHORITY_KEY_ID,
+        oid::AUTHORITY_INFO_ACCESS,
+        oid::CERTIFICATE_TIMESTAMPS,
+        oid::CERTIFICATE_POLICIES,
+        oid::POLICY_MAPPINGS,
+        oid::POLICY_CONSTRAINTS,
+        oid::INHIBIT_ANY_POLICY,
+    ];
+    let is_known = |id| oid::NAMES_AND_CONSTRAINTS.contains(&id) || HARMLESS.contains(&id);
+    let unknown = issuer
+        .extensions
+        .iter()
+        .find(|it| it.critical && !is_known(it.oid))?;
+    Some(Rejection::CriticalExtension(unknown.name()))
+}
+
+/// Refuses name constraints that webpki would read as permitting any name, and that may mean none.
+fn permits_empty_list(issuer: &Fields<'_>) -> Option<Rejection> {
+    let mut extensions = issuer.extensions.iter();
+    let empty =
+        extensions.find(|it| it.oid == oid::NAME_CONSTRAINTS && names::permits_empty_list(it.value))?;
+    Some(Rejection::MalformedExtension(empty.name()))
 }
 
 /// Checks the validity period and the extended key usage of a trusted certificate.
@@ -410,7 +486,7 @@ mod tests {
         let plain = params.signed_by(&key, &ca).unwrap();
         params.custom_extensions[0].set_criticality(true);
         let with_policies = params.signed_by(&key, &ca).unwrap();
-        let store = TrustStore::new(vec![ca.der().clone()], Vec::new());
+        let store = TrustStore::new(vec![ca.der().clone()], Vec::new(), Arc::default());
         (store, [plain.into(), with_policies.into()])
     }
 

@@ -3,6 +3,7 @@
 //! Verification compares and copies these fields byte for byte. Decoding a whole certificate and encoding it
 //! again would not preserve them, and would refuse certificates over fields that nobody looks at.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use rustls::pki_types::{CertificateDer, UnixTime, alg_id};
@@ -11,8 +12,9 @@ use x509_cert::der::oid::ObjectIdentifier;
 use x509_cert::der::{DateTime, Decode, Encode, Length, Reader, SliceReader, Tag, TagNumber, Tagged};
 use x509_cert::ext::pkix::BasicConstraints;
 
-/// The encoded object identifiers of extensions.
+/// The encoded object identifiers of the common name and of extensions.
 pub(super) mod oid {
+    pub const COMMON_NAME: &[u8] = &[0x55, 4, 3];
     pub const SUBJECT_KEY_ID: &[u8] = &[0x55, 0x1d, 14];
     pub const KEY_USAGE: &[u8] = &[0x55, 0x1d, 15];
     pub const SUBJECT_ALT_NAME: &[u8] = &[0x55, 0x1d, 17];
@@ -26,6 +28,17 @@ pub(super) mod oid {
     pub const EXTENDED_KEY_USAGE: &[u8] = &[0x55, 0x1d, 37];
     pub const INHIBIT_ANY_POLICY: &[u8] = &[0x55, 0x1d, 54];
     pub const AUTHORITY_INFO_ACCESS: &[u8] = &[0x2b, 6, 1, 5, 5, 7, 1, 1];
+    pub const CERTIFICATE_TIMESTAMPS: &[u8] = &[0x2b, 6, 1, 4, 1, 0xd6, 0x79, 2, 4, 2];
+
+    /// The extensions that webpki reads. It refuses a certificate that repeats one.
+    pub const NAMES_AND_CONSTRAINTS: [&[u8]; 6] = [
+        KEY_USAGE,
+        SUBJECT_ALT_NAME,
+        BASIC_CONSTRAINTS,
+        NAME_CONSTRAINTS,
+        CRL_DISTRIBUTION_POINTS,
+        EXTENDED_KEY_USAGE,
+    ];
 }
 
 /// RSA keys with fewer bits are refused.
@@ -48,7 +61,7 @@ pub(super) struct Fields<'a> {
     /// It is of version 2, or has fields that are not used, such as unique identifiers.
     pub has_other_fields: bool,
     /// From the serial number to the public key.
-    required: [&'a [u8]; 6],
+    pub required: [&'a [u8]; 6],
     pub extensions: Vec<Extension<'a>>,
     pub signature_algorithm: &'a [u8],
     pub signature: &'a [u8],
@@ -137,8 +150,11 @@ pub(super) fn sequence_of(tag: u8, sequence: &[u8]) -> Option<Vec<&[u8]>> {
         .collect()
 }
 
-/// The object identifier and the text of each attribute of a distinguished name, in their encoded order.
-pub(super) fn attributes(name: &[u8]) -> Option<Vec<(&[u8], String)>> {
+/// The object identifier, the string type and the bytes of an attribute of a distinguished name.
+pub(super) type Attribute<'a> = (&'a [u8], u8, &'a [u8]);
+
+/// The attributes of a distinguished name, in their encoded order.
+pub(super) fn attributes(name: &[u8]) -> Option<Vec<Attribute<'_>>> {
     let mut attributes = Vec::new();
     for set in sequence_of(tag::SET, name)? {
         for (outer, attribute) in values(set)? {
@@ -146,15 +162,15 @@ pub(super) fn attributes(name: &[u8]) -> Option<Vec<(&[u8], String)>> {
                 return None;
             };
             let (kind, bytes, _) = split(value)?;
-            attributes.push((oid, text(Tag::try_from(kind).ok()?, bytes)?));
+            attributes.push((oid, kind, bytes));
         }
     }
     Some(attributes)
 }
 
-/// Decodes the string types that Go knows.
-fn text(kind: Tag, bytes: &[u8]) -> Option<String> {
-    let is_valid = match kind {
+/// Decodes a string, if it has only one reading. ASCII has, even outside the alphabet of its type.
+pub(super) fn text(kind: u8, bytes: &[u8]) -> Option<String> {
+    let is_valid = match Tag::try_from(kind).ok()? {
         Tag::Utf8String => return String::from_utf8(bytes.to_vec()).ok(),
         Tag::BmpString => {
             let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else {
@@ -168,9 +184,7 @@ fn text(kind: Tag, bytes: &[u8]) -> Option<String> {
         }
         // Read as Latin-1.
         Tag::TeletexString => true,
-        Tag::Ia5String => bytes.is_ascii(),
-        Tag::PrintableString => is_made_of(bytes, b" &'()*+,-./:=?"),
-        Tag::NumericString => bytes.iter().all(|byte| matches!(byte, b' ' | b'0'..=b'9')),
+        Tag::Ia5String | Tag::PrintableString | Tag::NumericString | Tag::VisibleString => bytes.is_ascii(),
         _ => false,
     };
     is_valid.then(|| bytes.iter().copied().map(char::from).collect())
@@ -183,7 +197,7 @@ pub(super) fn is_made_of(text: impl AsRef<[u8]>, others: &[u8]) -> bool {
         .all(|byte| byte.is_ascii_alphanumeric() || others.contains(byte))
 }
 
-/// Decodes a time in the forms that Go accepts: also with a time zone, and a `UTCTime` without seconds.
+/// Decodes a time, also with a time zone, without seconds, or with a fraction of a second.
 fn time((kind, text): (u8, &[u8])) -> Option<UnixTime> {
     let pairs = |digits: &[u8]| {
         let pair = |pair: &[u8]| match *pair {
@@ -192,10 +206,16 @@ fn time((kind, text): (u8, &[u8])) -> Option<UnixTime> {
         };
         digits.chunks(2).map(pair).collect::<Option<Vec<_>>>()
     };
-    let (digits, zone) = text.split_at(text.iter().position(|byte| !byte.is_ascii_digit())?);
+    let count_digits = |text: &[u8]| text.iter().position(|byte| !byte.is_ascii_digit());
+    let (digits, zone) = match text.split_at(count_digits(text)?) {
+        (digits, [b'.', fraction @ ..]) if digits.len() == 14 => {
+            (digits, &fraction[count_digits(fraction)?..])
+        }
+        split => split,
+    };
     let offset = match (zone[0], &pairs(&zone[1..])?[..]) {
         (b'Z', []) => 0,
-        (sign @ (b'+' | b'-'), &[hours @ ..=24, minutes @ ..60]) if hours + minutes > 0 => {
+        (sign @ (b'+' | b'-'), &[hours @ ..=24, minutes @ ..60]) => {
             (i64::from(hours) * 3600 + i64::from(minutes) * 60) * if sign == b'+' { 1 } else { -1 }
         }
         _ => return None,
@@ -203,7 +223,7 @@ fn time((kind, text): (u8, &[u8])) -> Option<UnixTime> {
     let mut pairs = pairs(digits)?;
     match (Tag::try_from(kind).ok()?, pairs.len()) {
         (Tag::UtcTime, 5 | 6) => pairs.insert(0, if pairs[0] < 50 { 20 } else { 19 }),
-        (Tag::GeneralizedTime, 7) => {}
+        (Tag::GeneralizedTime, 6 | 7) => {}
         _ => return None,
     }
     pairs.resize(7, 0);
@@ -324,15 +344,46 @@ impl<'a> Fields<'a> {
         self.required[5]
     }
 
+    /// The subject's common name. Of several, Go and so etcd take the last. If that cannot be decoded, there is none.
+    pub fn common_name(&self) -> Option<String> {
+        let mut attributes = attributes(self.subject())?.into_iter();
+        let (_, kind, bytes) = attributes.rfind(|(id, ..)| *id == oid::COMMON_NAME)?;
+        text(kind, bytes)
+    }
+
+    /// The tag and the text of the two times of the validity period.
+    pub fn times(&self) -> Option<[(u8, &'a [u8]); 2]> {
+        values(first(tag::SEQUENCE, self.required[3])?)?
+            .first_chunk()
+            .copied()
+    }
+
     /// The first and the last second of validity.
     pub fn validity(&self) -> Option<(UnixTime, UnixTime)> {
-        let [not_before, not_after, ..] = values(first(tag::SEQUENCE, self.required[3])?)?[..] else {
-            return None;
-        };
+        let [not_before, not_after] = self.times()?;
         Some((time(not_before)?, time(not_after)?))
     }
 
-    /// The value of an extension.
+    /// One of these extensions that is repeated with another value.
+    pub fn contradiction(&self, oids: &[&[u8]]) -> Option<&Extension<'a>> {
+        oids.iter().find_map(|oid| {
+            let mut copies = self.extensions.iter().filter(|extension| extension.oid == *oid);
+            let value = copies.next()?.value;
+            copies.find(|copy| copy.value != value)
+        })
+    }
+
+    /// Whether the extended key usage lists this one. `None` if there is no such extension.
+    pub fn has_usage(&self, usage: &[u8]) -> Option<bool> {
+        let usages = elements(self.extension(oid::EXTENDED_KEY_USAGE)?).unwrap_or_default();
+        Some(
+            usages
+                .iter()
+                .any(|listed| contents(Tag::ObjectIdentifier, listed) == Some(usage)),
+        )
+    }
+
+    /// The value of an extension, or of its first copy.
     pub fn extension(&self, oid: &[u8]) -> Option<&'a [u8]> {
         let found = self.extensions.iter().find(|extension| extension.oid == oid);
         found.map(|extension| extension.value)
@@ -353,7 +404,8 @@ impl<'a> Fields<'a> {
     }
 
     /// Encodes the same fields as a version 3 certificate with only the extensions to `keep`, and with policies
-    /// that are not critical. The signature is copied, so it still belongs to [`signed`](Fields::signed).
+    /// that are not critical. Equal copies of an extension that webpki reads become one. The signature is copied, so
+    /// it still belongs to [`signed`](Fields::signed).
     pub fn as_version_3(&self, keep: impl Fn(&Extension<'_>) -> bool) -> Option<CertificateDer<'static>> {
         let copy = |extension: &Extension<'_>| match elements(extension.encoded)?[..] {
             [id, _critical, value] if extension.oid == oid::CERTIFICATE_POLICIES => {
@@ -361,7 +413,10 @@ impl<'a> Fields<'a> {
             }
             _ => Some(extension.encoded.to_vec()),
         };
-        let kept = self.extensions.iter().filter(|extension| keep(extension));
+        let mut seen = BTreeSet::new();
+        let kept = self.extensions.iter().filter(|it| {
+            keep(it) && (!oid::NAMES_AND_CONSTRAINTS.contains(&it.oid) || seen.insert((it.oid, it.value)))
+        });
         let kept = kept.map(copy).collect::<Option<Vec<_>>>()?.concat();
         let extensions = if kept.is_empty() {
             Vec::new()

@@ -62,6 +62,11 @@ impl Defects {
             ("start on February 30", utc("200230000000Z")),
             ("start with a fraction", generalized("20200101000000.5Z")),
             ("start with the zone +0000", utc("200101000000+0000")),
+            (
+                "start as a GeneralizedTime without seconds",
+                generalized("202001010000Z"),
+            ),
+            ("start without a zone", generalized("20200101000000")),
             ("start that is no time", NULL.to_vec()),
         ] {
             self.cert(name, move |cert| cert.not_before = time.clone());
@@ -168,6 +173,11 @@ impl Defects {
                 "OCTET STRING with the bytes of the common name",
                 set(&[common(4, b"leaf")]),
             ),
+            ("common name in a VisibleString", set(&[common(0x1a, b"leaf")])),
+            (
+                "common name, then an unreadable one",
+                [der(0x31, &own), der(0x31, common(0x13, b"caf\xe9"))].concat(),
+            ),
             (
                 "common name, then another",
                 [der(0x31, &own), der(0x31, &other)].concat(),
@@ -262,7 +272,65 @@ impl Defects {
         self.cert("critical certificate timestamps", |cert| {
             cert.add(&[0x2b, 6, 1, 4, 1, 0xd6, 0x79, 2, 4, 2], true, der(4, [0, 0]));
         });
+        let (client, server) = (
+            der(6, [0x2b, 6, 1, 5, 5, 7, 3, 2]),
+            der(6, [0x2b, 6, 1, 5, 5, 7, 3, 1]),
+        );
+        let permits = |domain| sequence(&[&der(0xa0, sequence(&[&dns(domain)]))]);
+        let twice = |value: Vec<u8>| [value.clone(), value];
+        self.cert("unknown extension twice, then critical", |cert| {
+            cert.set(UNKNOWN, false, NULL.into());
+            cert.add(&[0x55, 0x1d, UNKNOWN], true, NULL.into());
+        });
         for (name, arc, values) in [
+            (
+                "two subject key identifiers",
+                SUBJECT_KEY_ID,
+                [der(4, [1]), der(4, [2])],
+            ),
+            ("CA:TRUE twice", BASIC_CONSTRAINTS, twice(sequence(&[TRUE]))),
+            (
+                "CA:TRUE, then path length 0",
+                BASIC_CONSTRAINTS,
+                [sequence(&[TRUE]), sequence(&[TRUE, &der(2, [0])])],
+            ),
+            ("the same key usage twice", KEY_USAGE, twice(der(3, [2, 0x84]))),
+            (
+                "two key usages",
+                KEY_USAGE,
+                [der(3, [2, 0x84]), der(3, [7, 0x80])],
+            ),
+            (
+                "only for clients, twice",
+                EXTENDED_KEY_USAGE,
+                twice(sequence(&[&client])),
+            ),
+            (
+                "for clients, then for servers",
+                EXTENDED_KEY_USAGE,
+                [sequence(&[&client]), sequence(&[&server])],
+            ),
+            ("the same names twice", ALT_NAMES, twice(sequence(&[&dns(HOST)]))),
+            (
+                "permits the domain twice",
+                NAME_CONSTRAINTS,
+                twice(permits("members.test")),
+            ),
+            (
+                "permits another domain twice",
+                NAME_CONSTRAINTS,
+                twice(permits("others.test")),
+            ),
+            (
+                "permits the domain, then another",
+                NAME_CONSTRAINTS,
+                [permits("members.test"), permits("others.test")],
+            ),
+            (
+                "no demand for a policy, then one",
+                POLICY_CONSTRAINTS,
+                [sequence(&[]), sequence(&[&der(0x80, [0])])],
+            ),
             ("unknown extension twice", UNKNOWN, [NULL.to_vec(), NULL.to_vec()]),
             (
                 "CA:TRUE, then CA:FALSE",
@@ -495,6 +563,12 @@ impl Defects {
             unknown,
         );
         self.extension("empty name constraints", NAME_CONSTRAINTS, false, sequence(&[]));
+        self.extension(
+            "permits an empty list",
+            NAME_CONSTRAINTS,
+            false,
+            sequence(&[&der(permits, [])]),
+        );
     }
 
     fn issuers(&mut self) {

@@ -8,7 +8,8 @@
 //! cargo test -p quorate --lib record_the_verdicts_of_etcd -- --ignored
 //! ```
 //!
-//! Quorate must accept none of them that etcd refuses. `stricter.txt` lists exactly what only etcd accepts.
+//! `stricter.txt` lists exactly what only etcd accepts, and `laxer.txt` what only Quorate accepts. Quorate must warn of
+//! each of the latter, and of no other chain that it accepts.
 //!
 //! `tests/certificate_forms.rs` covers whole handshakes, revocation and error messages, with certificates from
 //! OpenSSL.
@@ -31,6 +32,8 @@ use rustls::server::danger::ClientCertVerifier;
 
 use self::builder::*;
 use self::defects::Defects;
+use super::certificate::Contents;
+use super::flaws::Warnings;
 use super::trust::{Purpose, TrustStore};
 use super::verify::{Accepted, AllowedNames, Clients, Servers};
 
@@ -61,10 +64,14 @@ impl Case {
     }
 
     /// Quorate's verdicts on the chain as a client's and as a server's.
-    fn verify(&self) -> [Result<(), rustls::Error>; 2] {
+    fn verify(&self, warnings: &Arc<Warnings>) -> [Result<(), rustls::Error>; 2] {
         let certificates =
             |all: &[Vec<u8>]| all.iter().cloned().map(CertificateDer::from).collect::<Vec<_>>();
-        let trust = Arc::new(TrustStore::new(certificates(&self.trusted), Vec::new()));
+        let trust = Arc::new(TrustStore::new(
+            certificates(&self.trusted),
+            Vec::new(),
+            warnings.clone(),
+        ));
         let names = AllowedNames {
             common: vec![COMMON_NAME.to_owned()],
             ..AllowedNames::default()
@@ -86,13 +93,24 @@ impl Case {
         ]
     }
 
-    /// Both verdicts, in the notation of `etcd.txt`.
+    /// Both verdicts, in the notation of `etcd.txt`. It is in uppercase if the chain is accepted with a warning.
     fn verdict(&self) -> char {
-        match self.verify() {
+        let warnings = Arc::default();
+        let verdict = match self.verify(&warnings) {
             [Ok(()), Ok(())] => 'b',
             [Ok(()), Err(_)] => 'c',
             [Err(_), Ok(())] => 's',
-            [Err(_), Err(_)] => '-',
+            [Err(_), Err(_)] => return '-',
+        };
+        let leaf = CertificateDer::from(&self.presented[0][..]);
+        assert!(
+            Contents::of(&leaf).is_some(),
+            "the names of an accepted peer are known"
+        );
+        if warnings.count() > 0 {
+            verdict.to_ascii_uppercase()
+        } else {
+            verdict
         }
     }
 }
@@ -253,34 +271,40 @@ fn generated_chains_are_verified_as_in_etcd() {
         "etcd accepts each form without a defect"
     );
 
-    let (mut differences, mut accepted) = (Vec::new(), String::new());
+    let (mut stricter, mut laxer, mut problems) = (Vec::new(), Vec::new(), String::new());
+    let exceeds = |one: char, other: char| ![other, '-'].contains(&one) && other != 'b';
     for (row, (etcd, name)) in rows.iter().zip(lines) {
         assert_eq!(etcd.len(), row.cases.len(), "{name}");
-        let mut ours = String::new();
+        let (mut ours, mut is_stricter, mut is_laxer) = (String::new(), false, false);
         for (case, etcd) in row.cases.iter().zip(etcd.chars()) {
             let verdict = case.as_ref().map_or('.', Case::verdict);
-            if let Some(case) = case
-                && !(verdict == etcd || verdict == '-' || etcd == 'b')
-            {
-                writeln!(accepted, "{name} | {}", case.column).unwrap();
+            let (has_warned, verdict) = (verdict.is_uppercase(), verdict.to_ascii_lowercase());
+            is_stricter |= exceeds(etcd, verdict);
+            is_laxer |= exceeds(verdict, etcd);
+            if let Some(case) = case.as_ref().filter(|_| has_warned != exceeds(verdict, etcd)) {
+                let what = if has_warned { "needless" } else { "missing" };
+                writeln!(problems, "{what} warning: {name} | {}", case.column).unwrap();
             }
             ours.push(verdict);
         }
-        if ours != etcd {
-            differences.push(format!("{ours} {name}"));
+        stricter.extend(is_stricter.then(|| format!("{ours} {name}")));
+        laxer.extend(is_laxer.then(|| format!("{ours} {name}")));
+    }
+    for (file, text, found) in [
+        ("stricter.txt", include_str!("stricter.txt"), stricter),
+        ("laxer.txt", include_str!("laxer.txt"), laxer),
+    ] {
+        for line in found
+            .iter()
+            .filter(|line| !entries(text).any(|listed| listed == *line))
+        {
+            writeln!(problems, "missing in {file}: {line}").unwrap();
+        }
+        for line in entries(text).filter(|listed| !found.iter().any(|line| line == listed)) {
+            writeln!(problems, "no longer true in {file}: {line}").unwrap();
         }
     }
-    let listed: Vec<_> = entries(include_str!("stricter.txt")).map(str::to_owned).collect();
-    let without = |all: &[String], others: &[String]| {
-        let rest = all.iter().filter(|line| !others.contains(line));
-        rest.map(|line| format!("{line}\n")).collect::<String>()
-    };
-    let (missing, stale) = (without(&differences, &listed), without(&listed, &differences));
-    assert!(
-        accepted.is_empty() && missing.is_empty() && stale.is_empty(),
-        "accepted, but refused by etcd:\n{accepted}different from etcd, but not in stricter.txt:\n{missing}\
-         in stricter.txt, but no longer true:\n{stale}"
-    );
+    assert!(problems.is_empty(), "{problems}");
 }
 
 #[test]
@@ -344,7 +368,7 @@ fn a_chain_with_very_many_paths_is_refused_early() {
     chain.extra.push(large);
     let case = Case::new("", &chain);
     assert!(case.presented.concat().len() < 60_000, "it fits into a handshake");
-    for verdict in case.verify() {
+    for verdict in case.verify(&Arc::default()) {
         assert!(
             verdict
                 .as_ref()
@@ -352,21 +376,4 @@ fn a_chain_with_very_many_paths_is_refused_early() {
             "{verdict:?}"
         );
     }
-}
-
-#[test]
-fn a_trusted_certificate_that_etcd_refuses_is_reported() {
-    let mut negative = forms::root();
-    negative.serial = der(2, [0x80]);
-    let critical = forms::root().with(UNKNOWN, true, NULL.into());
-    let roots = [forms::root(), critical, negative].map(|cert| cert.encode().into());
-    let store = TrustStore::new(roots.into(), Vec::new());
-    let reasons: Vec<_> = store
-        .unusable(&[Purpose::Client], NOW)
-        .map(|(_, why)| why)
-        .collect();
-    assert_eq!(
-        reasons,
-        ["it has an unsupported critical extension", "it is malformed"]
-    );
 }

@@ -13,7 +13,7 @@ const URI: u8 = 0x86;
 const IP: u8 = 0x87;
 const REGISTERED_ID: u8 = 0x88;
 
-/// The verdict on a chain, in the notation of `etcd.txt`.
+/// The verdict on a chain, in the notation of `etcd.txt`, and in uppercase if there is a warning.
 fn verdict(certs: impl Into<Vec<Cert>>) -> char {
     Case::new("", &Chain::new(certs.into())).verdict()
 }
@@ -26,11 +26,21 @@ fn verify(
     let (presented, trusted) = chain.encode();
     let [presented, trusted] =
         [presented, trusted].map(|all| Vec::from_iter(all.into_iter().map(CertificateDer::from)));
-    TrustStore::new(trusted, lists).verify(&presented[0], &presented[1..], Purpose::Client, now)
+    TrustStore::new(trusted, lists, Arc::default()).verify(
+        &presented[0],
+        &presented[1..],
+        Purpose::Client,
+        now,
+    )
 }
 
 fn also_for(kind: u8, name: &str) -> Cert {
     leaf().with(ALT_NAMES, false, sequence(&[&dns(HOST), &der(kind, name)]))
+}
+
+fn repeating(mut cert: Cert, arc: u8, value: Vec<u8>) -> Cert {
+    cert.add(&[0x55, 0x1d, arc], false, value);
+    cert
 }
 
 fn excluding(cert: Cert, names: &[&[u8]]) -> Cert {
@@ -39,7 +49,7 @@ fn excluding(cert: Cert, names: &[&[u8]]) -> Cert {
 }
 
 #[test]
-fn a_name_must_be_well_formed_and_below_constraints_needs_a_domain() {
+fn a_name_that_is_malformed_or_has_no_domain_below_constraints_is_a_flaw() {
     let (network, unknown) = (
         der(IP, [127, 9, 0, 0, 255, 255, 0, 0]),
         der(REGISTERED_ID, [0x2a, 1]),
@@ -51,7 +61,7 @@ fn a_name_must_be_well_formed_and_below_constraints_needs_a_domain() {
             assert_eq!(String::from_iter(verdicts), expected, "{name:?}");
         }
     };
-    let (valid, without_domain, malformed) = ("bb", "b-", "--");
+    let (valid, without_domain, malformed) = ("bb", "bB", "BB");
     check(valid, DNS, &["a", "a_b.test"]);
     check(without_domain, DNS, &["a..test", "a.test.", ".test", "a b.test"]);
     check(malformed, DNS, &["caf\u{e9}.test"]);
@@ -86,7 +96,7 @@ fn a_name_must_be_well_formed_and_below_constraints_needs_a_domain() {
 }
 
 #[test]
-fn each_name_constraint_must_be_well_formed() {
+fn a_malformed_name_constraint_is_a_flaw() {
     let check = |expected, kind, names: &[&[u8]]| {
         for name in names {
             let cert = excluding(leaf(), &[&dns("other.test"), &der(kind, name)]);
@@ -95,16 +105,43 @@ fn each_name_constraint_must_be_well_formed() {
     };
     for kind in [DNS, EMAIL, URI] {
         check('b', kind, &[b"", b"a.test", b".a.test"]);
-        check('-', kind, &[b".", b"..test", b"test.", b"a b"]);
+        check('B', kind, &[b".", b"..test", b"test.", b"a b"]);
     }
     check('b', EMAIL, &[b"\"a b\"@test"]);
-    check('-', EMAIL, &[b"@test"]);
-    check('-', URI, &[b"127.0.0.1", b"::1"]);
+    check('B', EMAIL, &[b"@test"]);
+    check('B', URI, &[b"127.0.0.1", b"::1"]);
     check('b', IP, &[&[0; 8], &[255; 32], &[127, 0, 0, 0, 255, 255, 128, 0]]);
-    check('-', IP, &[&[0; 4], &[255; 16], &[127, 0, 0, 0, 255, 0, 128, 0]]);
+    check('B', IP, &[&[0; 4], &[255; 16], &[127, 0, 0, 0, 255, 0, 128, 0]]);
     for subtrees in [Vec::new(), der(0x31, dns("other.test"))] {
         let cert = leaf().with(NAME_CONSTRAINTS, false, sequence(&[&der(0xa1, &subtrees)]));
-        assert_eq!(verdict([cert]), '-', "{subtrees:?}");
+        assert_eq!(verdict([cert]), 'B', "{subtrees:?}");
+    }
+}
+
+#[test]
+fn what_is_malformed_never_passes_a_constraint_of_its_type() {
+    let (network, address) = ([127, 0, 0, 0, 255, 0, 0, 0], [127, 0, 0, 1]);
+    let permitting = |name: &[u8]| {
+        let subtrees = [sequence(&[&dns("members.test")]), sequence(&[name])].concat();
+        root().with(NAME_CONSTRAINTS, false, sequence(&[&der(0xa0, subtrees)]))
+    };
+    let cases: [(u8, &[u8], &[u8]); 9] = [
+        (DNS, b"a.other.test.", b"other.test"),
+        (DNS, b"a..other.test", b"other.test"),
+        (DNS, b"caf\xe9.other.test", b"other.test"),
+        (DNS, b"a.other.test", b"other.test."),
+        (IP, &[127, 0, 0, 1, 0], &network),
+        (IP, &address, &[127, 0, 0, 0, 255, 0, 255, 0]),
+        (IP, &address, &address),
+        (EMAIL, b"a", b"@test"),
+        (URI, b"s://a..test", b"test"),
+    ];
+    for (kind, name, constraint) in cases {
+        let leaf = leaf().with(ALT_NAMES, false, sequence(&[&dns(HOST), &der(kind, name)]));
+        let constraint = der(kind, constraint);
+        for root in [permitting(&constraint), excluding(root(), &[&constraint])] {
+            assert_eq!(verdict([leaf.clone(), root]), '-', "{}", name.escape_ascii());
+        }
     }
 }
 
@@ -155,11 +192,12 @@ fn policies_follow_rfc_5280() {
         ),
         ("B, A A>B require=0", "A, A A>B require=0"),
         ("B, A A>B, A require=0 no-map=1", "B, A A>B, A require=0 no-map=0"),
-        ("A, A>any", "A, A A>any"),
+        ("A, A>any", "A, A A>any require=5"),
     ] {
         assert_eq!(verdict(accepted), 'b', "{accepted}");
         assert_eq!(verdict(refused), '-', "{refused}");
     }
+    assert_eq!(verdict("A, A A>any no-map=5"), 'B', "no policy is demanded");
 }
 
 #[test]
@@ -183,7 +221,7 @@ fn each_position_in_a_chain_has_its_requirements() {
         ("bb--", KEY_USAGE, der(3, [7, 0x80])),
         ("bbbb", KEY_USAGE, der(3, [2, 0x84])),
         ("----", UNKNOWN, NULL.to_vec()),
-        ("----", ALT_NAMES, sequence(&[&der(REGISTERED_ID, [0x2a, 1])])),
+        ("CCBB", ALT_NAMES, sequence(&[&der(REGISTERED_ID, [0x2a, 1])])),
     ] {
         assert_eq!(
             verdicts(&|cert| cert.set(arc, true, value.clone())),
@@ -200,9 +238,9 @@ fn each_position_in_a_chain_has_its_requirements() {
 }
 
 #[test]
-fn a_chain_must_not_repeat_the_subject_key_and_names_of_its_root() {
+fn repeating_the_subject_key_and_names_of_the_root_is_a_flaw() {
     let twin = leaf().with(BASIC_CONSTRAINTS, true, sequence(&[TRUE]));
-    assert_eq!(verdict([leaf(), middle(), twin]), '-');
+    assert_eq!(verdict([leaf(), middle(), twin]), 'B');
     assert_eq!(
         verdict([leaf(), middle(), Cert::authority(COMMON_NAME, LEAF_KEY)]),
         'b'
@@ -272,6 +310,150 @@ fn a_list_revokes_only_what_its_ca_issued_and_a_trusted_self_signed_leaf() {
 }
 
 #[test]
+fn a_certificate_with_an_irregular_serial_number_can_be_revoked() {
+    let with = |cert: Cert, serial| Cert {
+        serial: der(2, serial),
+        ..cert
+    };
+    let cases: [(&[u8], &[u8], bool); 8] = [
+        (&[0x80, 1], &[0x80, 1], true),
+        (&[0xff, 0x80, 1], &[0x80, 1], true),
+        (&[0, 0, 1], &[0, 0, 1], true),
+        (&[0, 0, 1], &[1], true),
+        (&[0, 0, 0x80], &[0, 0x80], true),
+        (&[], &[0], true),
+        (&[0, 0x80], &[0x80], false),
+        (&[0xff, 1], &[1], false),
+    ];
+    for (serial, listed, is_revoked) in cases {
+        for certs in [
+            vec![with(leaf(), serial), root()],
+            vec![leaf(), with(middle(), serial), root()],
+        ] {
+            let list = revocation_list(&root(), &with(leaf(), listed));
+            let error = verify(&Chain::new(certs), vec![list], NOW).err();
+            assert_eq!(
+                error,
+                is_revoked.then_some(CertificateError::Revoked),
+                "{serial:?} {listed:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_common_name_with_more_than_one_reading_names_nobody() {
+    let cases: [(u8, &[u8], Option<&str>); 8] = [
+        (0x13, b"my_app", Some("my_app")),
+        (0x12, b"app@1", Some("app@1")),
+        (0x1a, b"app", Some("app")),
+        (0x1e, b"root", Some("\u{726f}\u{6f74}")),
+        (0x13, b"caf\xc3\xa9", None),
+        (0x16, b"caf\xe9", None),
+        (0x0c, b"caf\xe9", None),
+        (4, b"root", None),
+    ];
+    for (kind, bytes, expected) in cases {
+        // Neither an earlier common name nor an invalid organization changes the result.
+        let attributes = [
+            (3, der(0x0c, "root")),
+            (3, der(kind, bytes)),
+            (10, der(0x0c, [0xe9])),
+        ];
+        let sets = attributes.map(|(arc, value)| der(0x31, attribute(arc, &value)));
+        let cert = Cert {
+            subject: sequence(&[&sets.concat()]),
+            ..leaf()
+        };
+        assert_eq!(
+            super::super::common_name(&cert.encode().into()).as_deref(),
+            expected
+        );
+        assert_eq!(verify(&Chain::new(vec![cert, root()]), Vec::new(), NOW), Ok(()));
+    }
+}
+
+/// A peer's certificate without hosts and without `clientAuth` as its only usage could speak for any member.
+#[test]
+fn a_flaw_hides_neither_the_hosts_nor_the_usages() {
+    let (client, names) = (der(6, [0x2b, 6, 1, 5, 5, 7, 3, 2]), sequence(&[&dns(HOST)]));
+    let plain = || leaf().with(EXTENDED_KEY_USAGE, false, sequence(&[&client]));
+    let odd_names = sequence(&[&dns("caf\u{e9}"), &dns(HOST), &der(IP, [1; 5])]);
+    for cert in [
+        Cert {
+            serial: der(2, [0, 1]),
+            ..plain()
+        },
+        Cert {
+            serial: der(2, [1; 30]),
+            ..plain()
+        },
+        Cert {
+            not_before: utc("2001010000Z"),
+            ..plain()
+        },
+        repeating(plain(), ALT_NAMES, names),
+        repeating(plain(), EXTENDED_KEY_USAGE, sequence(&[&client])),
+        plain().with(ALT_NAMES, false, odd_names),
+        plain().with(EXTENDED_KEY_USAGE, false, sequence(&[&client, NULL])),
+    ] {
+        assert_eq!(verdict([cert.clone()]).to_ascii_lowercase(), 'c');
+        let contents = Contents::of(&cert.encode().into()).unwrap();
+        assert_eq!(
+            (contents.hosts, contents.is_made_for_servers),
+            (vec![HOST.to_owned()], false)
+        );
+    }
+}
+
+#[test]
+fn a_contradiction_is_named_and_cannot_be_cut_off() {
+    let constraints = |domain| sequence(&[&der(0xa0, sequence(&[&dns(domain)]))]);
+    let lenient = middle().with(NAME_CONSTRAINTS, false, constraints("members.test"));
+    let signed = repeating(lenient, NAME_CONSTRAINTS, constraints("others.test"));
+    let mut chain = Chain::new(vec![leaf(), signed, root()]);
+    let result = format!("{:?}", verify(&chain, Vec::new(), NOW));
+    assert!(result.contains("Contradiction(\"2.5.29.30\")"), "{result}");
+
+    let mut twin = chain.certs[1].clone();
+    twin.seal().extensions.pop();
+    chain.extra.push(twin);
+    assert_eq!(Case::new("", &chain).verdict(), '-');
+    std::mem::swap(&mut chain.extra[0], &mut chain.certs[1]);
+    assert_eq!(Case::new("", &chain).verdict(), '-');
+}
+
+#[test]
+fn warnings_are_bounded_and_need_a_trusted_certificate() {
+    let warnings = Arc::<Warnings>::default();
+    let present = |chain: &Chain| {
+        let [client, _] = Case::new("", chain).verify(&warnings);
+        (client.is_ok(), warnings.count())
+    };
+    let negative = |n| {
+        Chain::new(vec![
+            Cert {
+                serial: der(2, [0x80, n]),
+                ..leaf()
+            },
+            root(),
+        ])
+    };
+    let mut forged = negative(0);
+    forged.certs[0].signer = Key::Ed25519(8);
+    assert_eq!(present(&forged), (false, 0));
+    // Anyone can add certificates to a genuine chain.
+    for n in 0..3 {
+        let mut chain = Chain::new(vec![leaf(), root()]);
+        chain.extra.push(negative(n).certs.remove(0));
+        assert_eq!(present(&chain), (true, 1));
+    }
+    for n in 0..120 {
+        assert_eq!(present(&negative(n)), (true, (usize::from(n) + 2).min(100)));
+    }
+}
+
+#[test]
 fn only_trusted_certificates_that_cannot_issue_others_are_reported() {
     let mut with_unique_id = root();
     with_unique_id.after_public_key = der(0x82, [0, 1]);
@@ -285,9 +467,26 @@ fn only_trusted_certificates_that_cannot_issue_others_are_reported() {
             root().with(KEY_USAGE, true, der(3, [7, 0x80])),
             Some("its key usage lacks keyCertSign"),
         ),
+        (
+            root().with(UNKNOWN, true, NULL.into()),
+            Some("it has an unsupported critical extension"),
+        ),
+        (
+            root().with(
+                NAME_CONSTRAINTS,
+                false,
+                sequence(&[&der(0xa0, []), &der(0xa1, [])]),
+            ),
+            Some("its list of permitted names is empty"),
+        ),
         (with_unique_id, Some("it is malformed")),
+        (repeating(root(), BASIC_CONSTRAINTS, sequence(&[TRUE])), None),
+        (
+            repeating(root(), BASIC_CONSTRAINTS, sequence(&[])),
+            Some("it repeats an extension with different values"),
+        ),
     ] {
-        let store = TrustStore::new(vec![cert.encode().into()], Vec::new());
+        let store = TrustStore::new(vec![cert.encode().into()], Vec::new(), Arc::default());
         let reason = store.unusable(&[Purpose::Client], NOW).next();
         assert_eq!(reason.map(|(_, why)| why), expected);
     }
