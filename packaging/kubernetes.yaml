@@ -120,6 +120,8 @@ spec:
               valueFrom:
                 configMapKeyRef: {name: quorate-formed, key: state, optional: true}
             - {name: ETCD_AUTO_REJOIN, value: "true"}
+            # Bitnami's etcd chart gives its claims the same names.
+            - {name: QUORATE_REFUSE_ETCD_VOLUME, value: "true"}
             - {name: ETCD_REFUSE_EMPTY_START, value: "true"}
           ports:
             - {name: client, containerPort: 2379}

@@ -100,6 +100,13 @@ def compaction(namespace: Namespace) -> None:
         require(("Automatic compaction is off" in notes) == warns, f"{env}: {notes}")
 
 
+def volume_of_etcd(namespace: Namespace) -> None:
+    namespace.deploy()
+    variable = {"name": "QUORATE_REFUSE_ETCD_VOLUME", "value": "true"}
+    require(variable in namespace.template()["spec"]["containers"][0]["env"], "the pods would start empty on etcd's volumes")
+    refused(render(f"extraEnv[0].name={variable['name']},extraEnv[0].value=no"), "which the chart controls")
+
+
 def aliases(_: Namespace) -> None:
     rendered = output_of(render("service.aliases={etcd},tls.certManager.issuerRef.name=ca"))
     require("- etcd.default.svc.cluster.local\n" in rendered, "the certificate lacks the alias")
@@ -245,7 +252,7 @@ def bitnami(namespace: Namespace) -> None:
         move.expect("before", "forwarded", "back", "switched", "after")
 
 
-CHECKS = {check.__name__: check for check in (files, storage_class, own_files, compaction, aliases, bitnami)}
+CHECKS = {check.__name__: check for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, bitnami)}
 
 
 def main() -> int:

@@ -27,7 +27,7 @@ use crate::output::shell_word;
 use crate::settings::Settings;
 
 pub use default::{Elsewhere, find_elsewhere};
-pub use foreign::{check_volume, has_remains};
+pub use foreign::{check_volume, has_remains, is_volume_checked};
 pub use layout::Layout;
 pub use owner::reconcile;
 pub use permissions::restrict_permissions;
@@ -86,7 +86,7 @@ pub enum DataDirError {
     #[error(
         "this member would start empty beside etcd's data in {}. To keep that data, migrate it to other volumes \
          (see \"Replace Bitnami's etcd\" in the manual) or use `quorate import`. To start without it, rename \
-         that directory or choose another --data-dir",
+         that directory or use another volume",
         .0.display()
     )]
     BesideEtcd(PathBuf),

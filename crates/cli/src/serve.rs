@@ -234,6 +234,7 @@ fn has_membership(layout: Layout, values: &Values) -> Result<bool, DataDirError>
 fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
     let joins = values.get("initial-cluster-state") == "existing";
     let policy = rejoin::policy(values)?;
+    let is_volume_checked = data_dir::is_volume_checked()?;
     let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
     // The identity only completes the settings here. The supervisor judges the files, and names the remedies.
     let is_loss = |error: &StartError| error.advice().cause == Cause::Damaged;
@@ -254,7 +255,8 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
     } else {
         data_dir::prepare(layout, values, &settings)?
     };
-    if layout == Layout::Empty && !joins && !data_dir::has_remains(&node_dir) {
+    // A member that joins, or that has run here before, bootstraps no empty cluster.
+    if is_volume_checked && layout == Layout::Empty && !joins && !data_dir::has_remains(&node_dir) {
         data_dir::check_volume(&settings.data_dir)?;
     }
     let owner = match quorate::owner(&node_dir) {

@@ -6,9 +6,9 @@ use crate::common;
 use std::fs;
 use std::net::TcpListener;
 use std::os::linux::net::SocketAddrExt;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::net::{SocketAddr, UnixDatagram};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use common::{
@@ -85,27 +85,83 @@ async fn a_server_does_not_start_among_somebody_elses_files() {
     }
 }
 
-#[tokio::test]
-async fn no_cluster_is_bootstrapped_on_a_volume_of_bitnamis_etcd() {
-    let dir = fresh_dir("bitnami");
-    let volume = dir.path().join("volume");
-    let mut server = Server::single(dir.path(), &[]);
+/// Moves the server to the directory `quorate` of a volume on which Bitnami's chart has left etcd's data.
+fn use_volume_of_etcd(server: &mut Server) -> PathBuf {
+    let volume = server.data_dir.with_extension("volume");
     fs::create_dir_all(volume.join("data/member/snap")).expect("directories");
     fs::write(volume.join("data/member/snap/db"), "theirs").expect("a file");
-    let (before, flag) = (everything_in(&volume), |name| {
-        format!("--data-dir={}/{name}", volume.display())
-    });
-    server.add_flag(&flag("quorate"));
-    refuses(server.flags(), 1, &["beside etcd's data"]).await;
+    server.data_dir = volume.join("quorate");
+    server.add_flag(&format!("--data-dir={}", server.data_dir.display()));
+    volume
+}
+
+/// Starts the server with this value of the variable that the chart sets.
+fn start_as_pod(server: &mut Server, value: &str) {
+    let mut command = serve_command(server.flags());
+    command.env("QUORATE_REFUSE_ETCD_VOLUME", value);
+    server.start_by(command);
+}
+
+/// Checks that such a start ends with this code and adds this text to the log.
+async fn pod_refuses(server: &mut Server, value: &str, code: i32, said: &str) {
+    let before = fs::read(&server.log).map_or(0, |log| log.len());
+    server.explain("refused-start");
+    start_as_pod(server, value);
+    assert_eq!(server.wait_for_end().await.code(), Some(code));
+    says(&server.log_text()[before..], &[said]);
+}
+
+#[tokio::test]
+async fn only_the_chart_refuses_to_bootstrap_on_a_volume_of_etcd() {
+    let dir = fresh_dir("bitnami");
+    let mut server = Server::single(dir.path(), &[]);
+    let volume = use_volume_of_etcd(&mut server);
+    let before = everything_in(&volume);
+    pod_refuses(&mut server, "true", 1, "beside etcd's data").await;
+    pod_refuses(&mut server, "yes", 2, "must be true or false").await;
     assert_eq!(everything_in(&volume), before, "nothing was touched");
 
-    // Another name is accepted, and so is a member that has its own data.
-    server.add_flag(&flag("other"));
     server.start_and_serve().await;
     server.kill();
-    fs::rename(volume.join("other"), volume.join("quorate")).expect("renamed");
-    server.add_flag(&flag("quorate"));
+    // Now the member has its own data.
+    start_as_pod(&mut server, "true");
+    server.wait_until_led().await;
+    server.kill();
+    server.wipe();
+    start_as_pod(&mut server, "false");
+    server.wait_until_led().await;
+    server.kill();
+    server.wipe();
+
+    // The advice in the message works, but a directory that cannot be read may have data. Even root cannot read a loop.
+    fs::rename(volume.join("data"), volume.join("old")).expect("renamed");
+    symlink("data", volume.join("data")).expect("a link");
+    pod_refuses(&mut server, "true", 1, "cannot look for etcd's data").await;
+    fs::remove_file(volume.join("data")).expect("the link goes");
+    start_as_pod(&mut server, "true");
+    server.wait_until_led().await;
+}
+
+#[tokio::test]
+async fn a_member_joins_on_a_volume_of_etcd() {
+    let cluster = Cluster::start("bitnami-joins", 1, &[]).await;
+    let mut newcomer = cluster.newcomer("n2");
+    use_volume_of_etcd(&mut newcomer);
+    common::add_member("n2", &newcomer.peer_url(), &cluster.endpoints()).await;
+    start_as_pod(&mut newcomer, "true");
+    newcomer.wait_until_led().await;
+}
+
+#[tokio::test]
+async fn a_damaged_member_on_a_volume_of_etcd_gets_its_own_remedy() {
+    let dir = fresh_dir("bitnami-damaged");
+    let mut server = Server::single(dir.path(), &[]);
+    use_volume_of_etcd(&mut server);
     server.start_and_serve().await;
+    server.kill();
+    server.explain("lost-data");
+    fs::remove_file(server.data_dir.join("identity")).expect("an identity");
+    pod_refuses(&mut server, "true", 1, "'identity' file is missing").await;
 }
 
 #[tokio::test]

@@ -1,15 +1,20 @@
 //! Whether a new member may be created in a data directory. A server that starts among the files of another
 //! program looks healthy but is empty. An operator who expects data there must get an error instead.
 
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
 use quorate::files::{Role, is_segment};
 
 use super::layout::{IDENTITY, Layout, MEMBER, NODE};
 use super::{DataDirError, pending};
+use crate::client::Failure;
 use crate::etcd_dir;
 use crate::flags::{Program, Values};
 use crate::settings::Settings;
+
+/// Not an `ETCD_` variable, of which older images would warn.
+const VOLUME_VARIABLE: &str = "QUORATE_REFUSE_ETCD_VOLUME";
 
 /// Returns the directory for the node's files, if there is no `identity` to show it: the one with the remains of a member,
 /// which the supervisor judges, or else a new one. Files that this server writes to (`--log-outputs`, or redirected standard
@@ -88,12 +93,24 @@ pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<
     })
 }
 
+/// Whether the chart has asked for [`check_volume`]. It cannot use a flag, which older images would reject.
+pub fn is_volume_checked() -> Result<bool, Failure> {
+    match std::env::var_os(VOLUME_VARIABLE).unwrap_or_default().to_str() {
+        Some("true") => Ok(true),
+        Some("false" | "") => Ok(false),
+        _ => Err(Failure::usage(format!("{VOLUME_VARIABLE} must be true or false"))),
+    }
+}
+
 /// Refuses an empty cluster on a volume of Bitnami's etcd chart, whose claims have the same names as our chart's.
-/// That chart uses the directory `data` of a volume, and ours uses `quorate`.
+/// That chart uses the directory `data` of a volume, and ours uses one beside it.
 pub fn check_volume(dir: &Path) -> Result<(), DataDirError> {
-    match etcd_dir::at(&dir.with_file_name("data")) {
-        Ok(Some(found)) if dir.ends_with("quorate") => Err(DataDirError::BesideEtcd(found)),
-        _ => Ok(()),
+    let theirs = dir.with_file_name("data");
+    // etcd's directories are private, and its pods may have run as another user.
+    match theirs.join("member/snap/db").metadata() {
+        Ok(_) => Err(DataDirError::BesideEtcd(theirs)),
+        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
+        Err(error) => Err(DataDirError::io("look for etcd's data in", &theirs)(error)),
     }
 }
 

@@ -160,6 +160,8 @@ spec:
                 configMapKeyRef: {name: {{ $name }}-formed, key: state, optional: true}
             {{- end }}
             - {name: ETCD_AUTO_REJOIN, value: "true"}
+            # Bitnami's etcd chart gives its claims the same names.
+            - {name: QUORATE_REFUSE_ETCD_VOLUME, value: "true"}
             - {name: ETCD_REFUSE_EMPTY_START, value: "{{ .Values.backup.refuseEmptyStart }}"}
             {{- with .Values.recoverFrom }}
             - {name: ETCD_RECOVER_FROM, value: {{ quote . }}}
