@@ -3,9 +3,9 @@
 
 use std::time::Duration;
 
-use quorate_admin::cluster::{Cluster, Contact, Store};
+use quorate_admin::cluster::{Cluster, Contact, EventKind, Store};
 use quorate_admin::doctor::Severity::{Info, Unknown, Warning};
-use quorate_replica::Root;
+use quorate_replica::{Root, now_millis};
 
 use super::{Check, Evidence, size, storage};
 use crate::Context;
@@ -18,6 +18,7 @@ const WARNING_BYTES: u64 = 1_000_000_000;
 const QUOTA_WARNING_PERCENT: u64 = 25;
 /// How long the diagnosis waits for a measurement.
 const WAIT: Duration = Duration::from_secs(2);
+const DAY_MS: u64 = 86_400_000;
 
 /// What is known about the size of the history, which is the same on all members.
 #[derive(Clone, Debug, PartialEq)]
@@ -35,6 +36,9 @@ pub(super) enum History {
     },
     /// The reason.
     Unmeasured(String),
+    /// One of the above, on a member that has seen no compaction in the last day. The compacted revision does not show
+    /// that anything still compacts, since a migration and a restore carry it over.
+    Uncompacted(Box<History>),
 }
 
 fn stores(cluster: &Cluster) -> impl Iterator<Item = &Store> {
@@ -47,9 +51,21 @@ fn quota(cluster: &Cluster) -> Option<(u64, u64)> {
     Some((quota, quota / 100 * QUOTA_WARNING_PERCENT))
 }
 
+pub(super) async fn measure(ctx: &Context, root: &Root, cluster: &Cluster, is_intact: bool) -> History {
+    let size = measure_size(ctx, root, cluster, is_intact).await;
+    let events = ctx
+        .handles()
+        .recent_events(root, now_millis().saturating_sub(DAY_MS), usize::MAX);
+    if events.iter().any(|it| it.event.kind == EventKind::Compaction) {
+        size
+    } else {
+        History::Uncompacted(Box::new(size))
+    }
+}
+
 /// Measures the history on this member if it may matter. That reads the whole store, so it is not done in a degraded
 /// cluster, or on a member that would exit at a corrupt block.
-pub(super) async fn measure(ctx: &Context, root: &Root, cluster: &Cluster, is_intact: bool) -> History {
+async fn measure_size(ctx: &Context, root: &Root, cluster: &Cluster, is_intact: bool) -> History {
     let notable = quota(cluster).map_or(NOTABLE_BYTES, |(_, allowed)| allowed.min(NOTABLE_BYTES));
     let current = stores(cluster).filter(|store| !store.stale);
     if current
@@ -92,8 +108,17 @@ pub(super) fn history(evidence: &Evidence, check: &mut Check) {
     if leaders_report(cluster).is_some() {
         check.unchecked = None;
     }
-    match &evidence.history {
+    judge_size(cluster, &evidence.history, check);
+    if check.findings.iter().all(|it| it.finding.severity < Warning) {
+        let is_compacted_daily = !matches!(evidence.history, History::Uncompacted(_));
+        storage::history(cluster, is_compacted_daily, check);
+    }
+}
+
+fn judge_size(cluster: &Cluster, size: &History, check: &mut Check) {
+    match size {
         History::Small => {}
+        History::Uncompacted(size) => judge_size(cluster, size, check),
         History::Measured { live, history } => judge(cluster, *live, *history, check),
         History::AtLeast { live, history } => {
             judge(cluster, *live, *history, check);
@@ -108,9 +133,6 @@ pub(super) fn history(evidence: &Evidence, check: &mut Check) {
                 fix,
             );
         }
-    }
-    if check.findings.iter().all(|it| it.finding.severity < Warning) {
-        storage::history(cluster, check);
     }
 }
 

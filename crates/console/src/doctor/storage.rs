@@ -149,7 +149,7 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
     ));
 }
 
-pub(super) fn history(cluster: &Cluster, check: &mut Check) {
+pub(super) fn history(cluster: &Cluster, is_compacted_daily: bool, check: &mut Check) {
     let current = reports(cluster)
         .map(|(_, it)| &it.store)
         .filter(|store| !store.stale);
@@ -173,13 +173,21 @@ pub(super) fn history(cluster: &Cluster, check: &mut Check) {
         check.pass(format!("Automatic compaction is on; the store keeps {kept}."));
     } else if store.compacted_revision == 0 {
         let severity = if old >= MAX_UNCOMPACTED { Warning } else { Info };
-        let message = format!("History has never been compacted; the store keeps {kept}.");
+        let message =
+            format!("Automatic compaction is off, and no client has ever compacted. The store keeps {kept}.");
         check.add(severity, message, ENABLE_COMPACTION);
     } else if old >= MAX_SINCE_COMPACTION {
         let message = format!("Automatic compaction is off, and the store keeps {kept}.");
         check.add(Warning, message, ENABLE_COMPACTION);
+    } else if is_compacted_daily {
+        check.pass(format!("A client compacts the history; the store keeps {kept}."));
     } else {
-        check.pass(format!("The history has been compacted; the store keeps {kept}."));
+        let responder = name(cluster, cluster.responder);
+        let message = format!(
+            "Automatic compaction is off, and {responder} has seen no client compact in the last day. The store \
+             keeps {kept}."
+        );
+        check.add(Info, message, ENABLE_COMPACTION);
     }
 }
 

@@ -385,7 +385,7 @@ fn history_is_compared_with_the_quota_and_the_live_data() {
         }
     });
     expect_of_scene("history", &[("busy", Unknown)], |it, why| {
-        it.history = History::Unmeasured(why.into())
+        it.history = History::Uncompacted(Box::new(History::Unmeasured(why.into())))
     });
 }
 
@@ -546,6 +546,31 @@ fn history_grows_without_compaction() {
         (it.store.revision, it.store.compacted_revision) = (revision, compacted);
         (it.store.keys, it.store.auto_compaction) = (Some(1000), is_automatic);
     });
+}
+
+#[test]
+fn a_small_history_that_nothing_compacts_is_mentioned() {
+    for (compacted, is_daily, is_automatic, severity, text) in [
+        (0, false, false, Info, "off, and no client has ever compacted"),
+        (5, false, false, Info, "off, and n1 has seen no client compact"),
+        (5, true, false, Ok, "A client compacts"),
+        (0, false, true, Ok, "Automatic compaction is on"),
+        (5, false, true, Ok, "Automatic compaction is on"),
+    ] {
+        let mut scene = Scene::healthy();
+        if !is_daily {
+            scene.history = History::Uncompacted(Box::new(History::Small));
+        }
+        for report in scene.members.iter_mut().flat_map(|it| &mut it.report) {
+            let store = &mut report.store;
+            (store.revision, store.compacted_revision, store.auto_compaction) = (6, compacted, is_automatic);
+        }
+        let finding = scene.worst("history");
+        assert!(
+            finding.severity == severity && finding.message.contains(text),
+            "{finding:?}"
+        );
+    }
 }
 
 pub(super) fn writing(age: u64) -> BackupState {
