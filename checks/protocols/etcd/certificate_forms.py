@@ -9,6 +9,7 @@ import base64
 import http.client
 import json
 import ssl
+import subprocess
 import sys
 import tempfile
 from collections.abc import Iterator
@@ -55,7 +56,16 @@ def serve(command: list[str], case: Case, files: dict[str, str]) -> Iterator[int
             yield secure
 
 
-def is_accepted(port: int, case: Case, files: dict[str, str]) -> bool:
+def serves_quorate(quorate: str, port: int, identity: str) -> bool:
+    options = [f"--endpoints=https://127.0.0.1:{port}", "--insecure-skip-tls-verify", f"--cert={identity}", f"--key={identity}"]
+    limits = [f"--{limit}-timeout={Timeout.seconds}s" for limit in ("dial", "command")]
+    done = subprocess.run([quorate, "put", "key", "value", *options, *limits], capture_output=True, text=True, check=False)
+    # A refusal arrives as an alert or as a broken connection. Both have exit code 3.
+    assert done.returncode in (0, 3), done
+    return done.returncode == 0
+
+
+def is_accepted(quorate: str, port: int, case: Case, files: dict[str, str]) -> bool:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
     # OpenSSL would otherwise refuse to send the weak certificates.
@@ -63,7 +73,11 @@ def is_accepted(port: int, case: Case, files: dict[str, str]) -> bool:
     with tempfile.NamedTemporaryFile("w") as identity:
         identity.write("".join(files[name] for name in [*case.chain, case.key]))
         identity.flush()
-        context.load_cert_chain(identity.name)
+        try:
+            context.load_cert_chain(identity.name)
+        except ssl.SSLError:
+            # OpenSSL 3 does not present a certificate with a repeated extension.
+            return serves_quorate(quorate, port, identity.name)
     return answers(http.client.HTTPSConnection("127.0.0.1", port, timeout=Timeout.seconds, context=context))
 
 
@@ -81,7 +95,7 @@ def main() -> None:
             with serve(command, cases[0], files) as port:
                 for case in cases:
                     expected = case.etcd_accepts if kind == "etcd" else case.refusal is None
-                    report.equal(f"whether {kind} accepts {case.name}", is_accepted(port, case, files), expected)
+                    report.equal(f"whether {kind} accepts {case.name}", is_accepted(sys.argv[1], port, case, files), expected)
     for case in (case for cases in by_server.values() for case in cases):
         if case.etcd_accepts != (case.refusal is None):
             print(f"only {'etcd' if case.etcd_accepts else 'Quorate'} is to accept: {case.name}")

@@ -56,6 +56,7 @@ impl Warnings {
     /// Warns of the flaws of a verified path, from the leaf to the trusted certificate. `intermediates` are all that
     /// were presented. Anyone can add to those, so only the certificates in the path get a warning of their own.
     pub fn check_path(&self, path: &[Fields<'_>], intermediates: &[CertificateDer<'_>]) {
+        // `any` would stop at the first flawed certificate.
         if path.iter().filter(|cert| self.check(cert)).count() > 0 {
             return;
         }

@@ -198,6 +198,12 @@ fn policies_follow_rfc_5280() {
         assert_eq!(verdict(refused), '-', "{refused}");
     }
     assert_eq!(verdict("A, A A>any no-map=5"), 'B', "no policy is demanded");
+    let unreadable = middle().with(POLICY_CONSTRAINTS, false, NULL.into());
+    assert_eq!(
+        self::verdict([leaf(), unreadable, root()]),
+        '-',
+        "it may be a demand"
+    );
 }
 
 #[test]
