@@ -63,6 +63,8 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
         }
         None => None,
     };
+    // The server opens its audit log only after the switchover, when a failure would be an outage.
+    problems.record(serve::audit::check(args.serve.clone()));
     let target = founder.as_ref().map(|(target, ..)| target);
     let source = problems.record(source_of(args, target));
     let forwarder = founder

@@ -1,7 +1,7 @@
 //! `quorate serve`: starts a server from checked settings, and shuts it down on a signal. The server itself
 //! is in `quorate-server`.
 
-mod audit;
+pub mod audit;
 mod empty_start;
 mod network;
 mod rejoin;

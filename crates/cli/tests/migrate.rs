@@ -83,6 +83,7 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
     fs::write(used.join("letter"), "").expect("written");
     let mut new = Server::single(dir.path(), &[]);
     new.add_flag(&format!("--data-dir={}", used.display()));
+    new.add_flag(&format!("--audit-log={}/none/audit.log", used.display()));
     let said = |from: &str, user: &str| {
         let args = ["migrate", "--from", from, "--user", user, "--"];
         let flags = new.flags().iter().map(String::as_str);
@@ -94,6 +95,7 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
     let of_root = said(&both, "root:secret");
     for problem in [
         "for example --data-dir",
+        "audit.log: No such file",
         "more than one cluster",
         "runs Quorate, not etcd",
     ] {

@@ -51,6 +51,15 @@ impl AuditWriter {
         Ok(AuditWriter { log, stop, ended })
     }
 
+    /// Opens the output as [`start`](AuditWriter::start) does, and writes nothing.
+    ///
+    /// # Errors
+    /// If the file cannot be opened.
+    #[doc(hidden)]
+    pub fn check(path: Option<&Path>) -> io::Result<()> {
+        Output::open(path).map(drop)
+    }
+
     /// The queue that this writes.
     pub fn log(&self) -> Arc<AuditLog> {
         self.log.clone()

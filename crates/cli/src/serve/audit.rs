@@ -1,5 +1,6 @@
 //! Starts the audit log as the flags say.
 
+use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
@@ -10,28 +11,40 @@ use crate::client::Failure;
 use crate::flags::Values;
 
 pub(super) fn start(values: &Values) -> Result<Option<AuditWriter>, Failure> {
-    let (name, includes_reads) = (values.get("audit-log"), values.is_true("audit-log-reads"));
+    let log = AuditLog::new(values.get("name"), values.is_true("audit-log-reads"));
+    with_output(values, |path| AuditWriter::start(path, log))
+}
+
+/// Fails if a server with these flags could not start its audit log.
+pub fn check(args: Vec<String>) -> Result<(), Failure> {
+    with_output(&super::flags_of(args)?, AuditWriter::check).map(drop)
+}
+
+/// Calls `open` with the file, or with `None` for standard output, if there is an audit log.
+fn with_output<T>(
+    values: &Values,
+    open: impl FnOnce(Option<&Path>) -> io::Result<T>,
+) -> Result<Option<T>, Failure> {
+    let name = values.get("audit-log");
     let path = match name {
-        "" if includes_reads => return Err(Failure::usage("--audit-log-reads needs --audit-log")),
+        "" if values.is_true("audit-log-reads") => {
+            return Err(Failure::usage("--audit-log-reads needs --audit-log"));
+        }
         "" => return Ok(None),
         "stdout" | "-" | "/dev/stdout" => None,
         path => Some(Path::new(path)),
     };
-    if ["stderr", "/dev/stderr"].contains(&name)
-        || values
-            .get("log-outputs")
-            .split(',')
-            .any(|output| is_shared(path, output.trim()))
-    {
+    let mut outputs = values.get("log-outputs").split(',');
+    if ["stderr", "/dev/stderr"].contains(&name) || outputs.any(|output| is_shared(path, output.trim())) {
         return Err(Failure::usage(format!(
-            "--audit-log={name}: the audit log cannot share an output with the server's log; give one of them a file of its own"
+            "--audit-log={name}: the audit log cannot share an output with the server's log; give one of them a \
+             file of its own"
         )));
     }
-    let started = AuditWriter::start(path, AuditLog::new(values.get("name"), includes_reads));
     // A volume may be mounted later, so a service manager should try again.
-    let writer = started.map_err(|error| Failure::refused(format!("--audit-log={name}: {error}")))?;
-    tracing::info!(output = name, includes_reads, "writing an audit log");
-    Ok(Some(writer))
+    open(path)
+        .map(Some)
+        .map_err(|error| Failure::refused(format!("--audit-log={name}: {error}")))
 }
 
 /// Whether the audit log would go to this output of the server's own log. That one is written by the threads that emit
