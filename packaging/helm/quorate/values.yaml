@@ -153,6 +153,7 @@ jobs:
   podLabels: {}
 
 # More server settings, for example [{name: ETCD_AUTO_COMPACTION_RETENTION, value: 1h}].
+# {name: ETCD_AUDIT_LOG, value: stdout} puts an audit log into each pod's output.
 extraEnv: []
 
 # More volumes and their mounts, for files that the members and a restore read: a CA bundle, JWT keys or a revocation list.
