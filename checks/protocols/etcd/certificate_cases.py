@@ -252,6 +252,7 @@ class Generator:
         self.case("client with its usage twice", [client], [ca], host=None, etcd_differs=True)
         long = self.with_serial(ca, bytes([1] * 30), "extendedKeyUsage=anyExtendedKeyUsage")
         self.case("client with a long serial", [long], [ca], host=None)
+        self.case("leaf with CA:TRUE and CA:FALSE", [self.repeat(ca, 19, "3000", NAMES, CA)], [ca], etcd_differs=True)
         for name, value, refusal in [("CA:TRUE twice", "30030101ff", None), ("CA:TRUE and CA:FALSE", "3000", "repeats")]:
             middle = self.repeat(ca, 19, value, CA, subject="middle", key="P-256.other")
             self.case(f"intermediate with {name}", [self.issue(middle, NAMES), middle], [ca], refusal, etcd_differs=not refusal)

@@ -568,7 +568,8 @@ async fn each_flawed_certificate_is_accepted_with_one_warning() {
     assert!(all[2].len() < 500 && !all[2].contains('\u{1b}'), "{}", all[2]);
 
     server.kill();
-    let contradictory = Authority::with(dir.path(), "contradictory", second_basic_constraints(&[]));
+    let usages = [4, 6].map(|bits| CustomExtension::from_oid_content(&[2, 5, 29, 15], vec![3, 2, 1, bits]));
+    let contradictory = Authority::with(dir.path(), "contradictory", usages.into());
     server.add_flag(&format!("--trusted-ca-file={}", contradictory.file));
     refuses(
         server.flags(),

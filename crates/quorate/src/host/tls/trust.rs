@@ -98,8 +98,11 @@ impl<'a> Normalized<'a> {
     /// The other side's own certificate. Whether it could also issue certificates is irrelevant.
     pub fn leaf(cert: &'a [u8]) -> Result<Normalized<'a>, CertificateError> {
         let leaf = Normalized::new(cert, true).ok_or(CertificateError::BadEncoding)?;
-        // webpki would not notice contradictory basic constraints, which the copy may lack.
-        if let Some(rejection) = rejection::contradiction(&leaf.original) {
+        // The basic constraints may contradict each other. The copy then has none.
+        if let Some(rejection) = Fields::parse(&leaf.der)
+            .as_ref()
+            .and_then(rejection::contradiction)
+        {
             return Err(rejection.into());
         }
         // A peer whose hosts are unknown could speak for any member.
@@ -114,7 +117,7 @@ impl<'a> Normalized<'a> {
     /// intermediate CA.
     fn new(cert: &'a [u8], is_leaf: bool) -> Option<Normalized<'a>> {
         let original = Fields::parse(cert).filter(|cert| !cert.has_other_fields)?;
-        let is_ca_leaf = is_leaf && original.ca_constraints().is_some();
+        let is_ca_leaf = is_leaf && (original.ca_constraints().is_some() || original.is_ambiguous_ca());
         let der =
             original.as_version_3(|extension| !(is_ca_leaf && extension.oid == oid::BASIC_CONSTRAINTS))?;
         Some(Normalized { original, der })
@@ -173,8 +176,9 @@ impl TrustStore {
         for cert in certificates {
             let anchor_of =
                 |cert: &CertificateDer<'_>| Some(webpki::anchor_from_trusted_cert(cert).ok()?.to_owned());
-            // webpki is more lenient with a trusted certificate of version 1 than with its copy.
-            let anchor = Normalized::new(&cert, false)
+            // webpki is more lenient with a trusted certificate of version 1 than with its copy. That is
+            // the copy of a leaf, since `check_issuers` reads the basic constraints from the original.
+            let anchor = Normalized::new(&cert, true)
                 .and_then(|copy| anchor_of(&cert).or_else(|| anchor_of(&copy.der)));
             if let Some(anchor) = anchor {
                 store.anchors.push(anchor);
@@ -197,6 +201,9 @@ impl TrustStore {
         now: UnixTime,
     ) -> impl Iterator<Item = (&CertificateDer<'static>, &'static str)> {
         let why_not = move |cert: &Fields<'_>| {
+            if cert.is_ambiguous_ca() {
+                return Some("its basic constraints disagree, so only this certificate itself is accepted");
+            }
             if !cert.is_version_1 && cert.ca_constraints().is_none() {
                 return Some("it lacks CA:TRUE, so only this certificate itself is accepted");
             }
@@ -347,7 +354,9 @@ impl TrustStore {
         let root = self.root_of(path);
         // Version 1 has no way to mark a CA, so being trusted suffices.
         if !root.is_version_1 {
-            let constraints = root.ca_constraints().ok_or(Rejection::IssuerNotCa)?;
+            let constraints = root
+                .ca_constraints()
+                .ok_or_else(|| rejection::contradiction(&root).unwrap_or(Rejection::IssuerNotCa))?;
             let depth = path.intermediate_certificates().count();
             if constraints
                 .path_len_constraint
@@ -386,8 +395,11 @@ impl TrustStore {
         for (at, Normalized { original, .. }) in presented.iter().enumerate() {
             let by_any_list = at == 0 && is_trusted_itself && original.issuer() == original.subject();
             let issuer = x509::contents(Tag::Sequence, original.issuer());
-            // webpki compares bytes, but a CA may list a padded serial number in its shortest encoding.
-            let serials = [original.serial(), shortest(original.serial())];
+            // webpki compares bytes, but a CA may list a padded serial number in its shortest encoding, and a
+            // negative one as the unsigned number that the warning shows.
+            let signed = [original.serial(), shortest(original.serial())];
+            let unsigned = signed.map(|serial| [&[0], serial].concat());
+            let serials = [signed, unsigned.each_ref().map(|serial| shortest(serial))].concat();
             for list in &self.revocation_lists {
                 let applies = by_any_list || issuer == Some(list.issuer());
                 if applies

@@ -389,10 +389,17 @@ impl<'a> Fields<'a> {
         found.map(|extension| extension.value)
     }
 
-    /// The basic constraints, if they say `CA:TRUE`.
+    /// Whether the basic constraints are repeated with another value.
+    pub fn is_ambiguous_ca(&self) -> bool {
+        self.contradiction(&[oid::BASIC_CONSTRAINTS]).is_some()
+    }
+
+    /// The basic constraints, if they say `CA:TRUE` and all their copies agree.
     pub fn ca_constraints(&self) -> Option<BasicConstraints> {
         let constraints = BasicConstraints::from_der(self.extension(oid::BASIC_CONSTRAINTS)?);
-        constraints.ok().filter(|constraints| constraints.ca)
+        constraints
+            .ok()
+            .filter(|constraints| constraints.ca && !self.is_ambiguous_ca())
     }
 
     /// Whether the key usage, if there is one, includes `keyCertSign`.

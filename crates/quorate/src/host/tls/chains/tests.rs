@@ -321,8 +321,12 @@ fn a_certificate_with_an_irregular_serial_number_can_be_revoked() {
         serial: der(2, serial),
         ..cert
     };
-    let cases: [(&[u8], &[u8], bool); 8] = [
+    let cases: [(&[u8], &[u8], bool); 12] = [
         (&[0x80, 1], &[0x80, 1], true),
+        (&[0x8f, 1], &[0, 0x8f, 1], true),
+        (&[0x8f, 1], &[0, 0x8f, 2], false),
+        (&[0xff, 0x80, 1], &[0, 0xff, 0x80, 1], true),
+        (&[0xff, 0x80, 1], &[0, 0x80, 1], true),
         (&[0xff, 0x80, 1], &[0x80, 1], true),
         (&[0, 0, 1], &[0, 0, 1], true),
         (&[0, 0, 1], &[1], true),
@@ -429,6 +433,33 @@ fn a_contradiction_is_named_and_cannot_be_cut_off() {
     assert_eq!(Case::new("", &chain).verdict(), '-');
 }
 
+/// OpenSSL 1.1.1 writes the first pair for `req -x509 -addext basicConstraints=CA:FALSE`.
+#[test]
+fn a_certificate_whose_basic_constraints_disagree_is_only_a_leaf() {
+    let (ca, not_ca) = (sequence(&[TRUE]), sequence(&[]));
+    for [first, second] in [[&ca, &not_ca], [&not_ca, &ca]] {
+        let both = |cert: Cert| {
+            repeating(
+                cert.with(BASIC_CONSTRAINTS, true, first.clone()),
+                BASIC_CONSTRAINTS,
+                second.clone(),
+            )
+        };
+        assert_eq!(verdict([both(leaf()), root()]), 'B');
+        assert_eq!(verdict([both(leaf())]), 'B', "trusted as itself");
+        let other_names = repeating(both(leaf()), ALT_NAMES, sequence(&[&dns("other.test")]));
+        assert_eq!(verdict([other_names]), '-');
+        for certs in [vec![leaf(), both(root())], vec![leaf(), both(middle()), root()]] {
+            let mut chain = Chain::new(certs);
+            for presents_all in [false, true] {
+                chain.presents_all = presents_all;
+                let result = format!("{:?}", verify(&chain, Vec::new(), NOW));
+                assert!(result.contains("Contradiction(\"2.5.29.19\")"), "{result}");
+            }
+        }
+    }
+}
+
 #[test]
 fn warnings_are_bounded_and_need_a_trusted_certificate() {
     let warnings = Arc::<Warnings>::default();
@@ -489,6 +520,14 @@ fn only_trusted_certificates_that_cannot_issue_others_are_reported() {
         (repeating(root(), BASIC_CONSTRAINTS, sequence(&[TRUE])), None),
         (
             repeating(root(), BASIC_CONSTRAINTS, sequence(&[])),
+            Some("its basic constraints disagree, so only this certificate itself is accepted"),
+        ),
+        (
+            repeating(
+                root().with(KEY_USAGE, true, der(3, [2, 4])),
+                KEY_USAGE,
+                der(3, [7, 0x80]),
+            ),
             Some("it repeats an extension with different values"),
         ),
     ] {
