@@ -3,7 +3,8 @@
 //! ACLs compare this text exactly, so it must equal ZooKeeper's. Java follows RFC 2253, but escapes more than
 //! that requires and has fewer keywords than other libraries.
 
-use x509_cert::Certificate;
+use quorate::tls::encoded_subject;
+use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::asn1::Any;
 use x509_cert::der::{Decode, Encode, Tag, Tagged};
@@ -21,9 +22,9 @@ const KEYWORDS: [(&str, &str); 9] = [
     ("0.9.2342.19200300.100.1.25", "DC"),
 ];
 
-/// The subject of a certificate in DER. `None` if it cannot be decoded.
-pub(crate) fn subject(certificate: &[u8]) -> Option<String> {
-    format_name(&Certificate::from_der(certificate).ok()?.tbs_certificate.subject)
+/// The subject of a certificate. `None` if it cannot be decoded; a flaw in another field does not matter.
+pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
+    format_name(&Name::from_der(encoded_subject(certificate)?).ok()?)
 }
 
 fn format_name(name: &Name) -> Option<String> {
@@ -58,6 +59,7 @@ fn decode_text(value: &Any) -> Option<String> {
     let bytes = value.value();
     match value.tag() {
         Tag::Utf8String => String::from_utf8(bytes.to_vec()).ok(),
+        // Only a TeletexString may have more than ASCII, but existing ACLs may rely on Latin-1 in all three.
         Tag::PrintableString | Tag::Ia5String | Tag::TeletexString => {
             Some(bytes.iter().copied().map(char::from).collect())
         }
@@ -132,9 +134,18 @@ mod tests {
     }
 
     #[test]
+    fn an_ascii_string_type_is_read_as_latin_1() {
+        for tag in ["13", "16"] {
+            let der = from_hex(&format!("300e310c300a0603550403{tag}035a6feb"));
+            let name = Name::from_der(&der).expect("a name");
+            assert_eq!(format_name(&name).as_deref(), Some("CN=Zoë"));
+        }
+    }
+
+    #[test]
     fn invalid_text_keeps_subjects_apart() {
         let name = Name::from_der(&from_hex("300c310a300806035504030c01ff")).expect("a name");
         assert_eq!(format_name(&name).as_deref(), Some("CN=#0c01ff"));
-        assert_eq!(subject(b"not a certificate"), None);
+        assert_eq!(subject(&b"not a certificate"[..].into()), None);
     }
 }

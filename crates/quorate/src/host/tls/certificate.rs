@@ -32,6 +32,12 @@ pub fn common_name(cert: &CertificateDer<'_>) -> Option<String> {
     Fields::parse(cert)?.common_name()
 }
 
+/// A certificate's subject in DER. Every accepted certificate has one.
+#[doc(hidden)]
+pub fn encoded_subject<'a>(cert: &'a CertificateDer<'_>) -> Option<&'a [u8]> {
+    Some(Fields::parse(cert)?.subject())
+}
+
 impl Contents {
     /// Reads every certificate that `trust` accepts, since the names decide what its holder may do.
     pub fn of(cert: &CertificateDer<'_>) -> Option<Contents> {

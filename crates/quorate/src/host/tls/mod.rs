@@ -49,6 +49,7 @@ pub use transport::TlsTransport;
 pub(crate) use transport::{certificate_of, is_stranger};
 #[doc(hidden)]
 pub use {
+    certificate::encoded_subject,
     crypto::verification_algorithm,
     files::{private_key, public_key, signing_key},
 };

@@ -7,7 +7,10 @@ use std::sync::Arc;
 use quorate::tls::{Tls, TlsOptions};
 use quorate_base::NodeId;
 use quorate_server::{ServeError, ZooKeeperPort};
-use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DistinguishedName, DnType, IsCa, KeyPair};
+use rcgen::{
+    BasicConstraints, CertificateParams, CertifiedIssuer, CustomExtension, DistinguishedName, DnType, IsCa,
+    KeyPair,
+};
 use tokio::io::AsyncWriteExt;
 
 use super::client::*;
@@ -40,6 +43,14 @@ async fn a_port_in_use_or_without_a_certificate_stops_the_start() {
 
 /// Certificates from one CA, for these common names in the organization `Acme, Inc`.
 pub fn certificates<const N: usize>(dir: &Path, names: [&str; N]) -> [Tls; N] {
+    certificates_with(dir, names, |_, _| ())
+}
+
+fn certificates_with<const N: usize>(
+    dir: &Path,
+    names: [&str; N],
+    change: fn(&str, &mut CertificateParams),
+) -> [Tls; N] {
     let mut ca = CertificateParams::default();
     ca.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let ca = CertifiedIssuer::self_signed(ca, KeyPair::generate().unwrap()).unwrap();
@@ -58,6 +69,7 @@ pub fn certificates<const N: usize>(dir: &Path, names: [&str; N]) -> [Tls; N] {
             .distinguished_name
             .push(DnType::OrganizationName, "Acme, Inc");
         params.distinguished_name.push(DnType::CommonName, name);
+        change(name, &mut params);
         let certificate = write(format!("{name}.crt"), params.signed_by(&key, &ca).unwrap().pem());
         let identity = Some((certificate, write(format!("{name}.key"), key.serialize_pem())));
         let options = TlsOptions {
@@ -68,6 +80,33 @@ pub fn certificates<const N: usize>(dir: &Path, names: [&str; N]) -> [Tls; N] {
         };
         Tls::new(options).unwrap()
     })
+}
+
+#[tokio::test]
+async fn a_flawed_certificate_has_its_subject_as_identity() {
+    let scratch = Scratch::new();
+    let [server, ann] = certificates_with(&scratch.0, ["server", "ann"], |name, params| {
+        if name == "ann" {
+            params.serial_number = Some(vec![1; 30].into());
+            params.custom_extensions = vec![CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]); 2];
+        }
+    });
+    let mut options = options();
+    options.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), true)];
+    let one = One::start_with_options(options, |config| config.client_tls = Some(Arc::new(server))).await;
+    let stream = dial(one.server.zookeeper_addresses()[0]).await;
+    let stream = in_time(ann.connect("127.0.0.1", stream)).await.unwrap();
+    let mut ann = Client::handshake(stream, Session::new(LONG_TIMEOUT_MS))
+        .await
+        .unwrap();
+    for (owner, path, error) in [
+        (r"CN=ann,O=Acme\, Inc", "/ann", 0),
+        (r"CN=bob,O=Acme\, Inc", "/bob", NO_AUTH),
+    ] {
+        ann.ok(create_for(("x509", owner), path, "secret", PERSISTENT))
+            .await;
+        assert_eq!(ann.call(get_data(path, false)).await.error, error, "{path}");
+    }
 }
 
 #[tokio::test]
