@@ -72,18 +72,35 @@ impl Wrapping {
     }
 }
 
-/// Decompresses a file in gzip format.
+/// Decompresses a file in gzip format, which can be a thousand times as large. It writes at most `limit` bytes.
 ///
 /// # Errors
-/// If it is damaged, or reading or writing fails.
-pub fn gunzip(input: &mut dyn Read, output: &mut dyn Write) -> io::Result<()> {
-    io::copy(&mut MultiGzDecoder::new(input), output)?;
+/// If it is damaged or exceeds the limit, or reading or writing fails.
+pub fn gunzip(input: &mut dyn Read, output: &mut dyn Write, limit: u64) -> io::Result<()> {
+    let mut content = MultiGzDecoder::new(input);
+    io::copy(&mut content.by_ref().take(limit), output)?;
+    if content.read(&mut [0])? > 0 {
+        let why = format!("it needs more than the {limit} bytes of disk space that it may use");
+        return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+    }
     output.flush()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn decompression_stops_at_its_limit() {
+        let mut encoder = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        encoder.write_all(&[0; 1000]).unwrap();
+        let compressed = encoder.finish().unwrap();
+        for limit in [0, 999, 1000] {
+            let mut output = Vec::new();
+            let result = gunzip(&mut &compressed[..], &mut output, limit);
+            assert_eq!((result.is_ok(), output.len() as u64), (limit == 1000, limit));
+        }
+    }
 
     #[test]
     fn a_database_or_a_short_file_has_no_wrapping() {

@@ -65,7 +65,17 @@ impl KeyArg {
         }
         if local.wrapping() == Some(Wrapping::Gzip) {
             local.replace(&scratch, |from, to| {
-                let unpack = || gunzip(&mut File::open(from)?, &mut BufWriter::new(create(to)?));
+                let unpack = || {
+                    let file = create(to)?;
+                    // The file is not authenticated yet, and must not fill a disk that a member may be using.
+                    let disk = rustix::fs::fstatvfs(&file)?;
+                    let limit = match disk.f_blocks {
+                        // Some file systems do not report their size.
+                        0 => u64::MAX,
+                        _ => disk.f_bavail.saturating_mul(disk.f_frsize) / 10 * 9,
+                    };
+                    gunzip(&mut File::open(from)?, &mut BufWriter::new(file), limit)
+                };
                 unpack().map_err(|error| Failure::refused(format!("cannot decompress {name}: {error}")))
             })?;
         }
