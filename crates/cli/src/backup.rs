@@ -2,6 +2,7 @@
 //! cluster with the state of any moment in it.
 
 mod keys;
+mod members;
 mod opened;
 mod status;
 
@@ -29,7 +30,11 @@ pub enum BackupCommand {
 Example:
   quorate backup status --from s3://bucket/quorate
 
-The exit code is 1 if there is no backup, or if it has gaps, corrupt objects or a timeline that needs another key.")]
+With --endpoints or its variable, it also names the members whose key is not that of the latest timeline. \
+Otherwise it contacts no member.
+
+The exit code is 1 if there is no backup, or if it has gaps, corrupt objects or a timeline that needs another key. \
+The members do not affect it.")]
     Status(StatusArgs),
     /// Test a restore in a temporary directory and verify the recorded hashes
     #[command(after_help = "\
@@ -72,6 +77,8 @@ pub struct StatusArgs {
     pub output: Output,
     #[command(flatten)]
     keys: KeyArgs,
+    #[command(flatten)]
+    members: members::MembersArgs,
 }
 
 /// A state in an archive.

@@ -19,9 +19,13 @@ pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
     let (all, locked) = readable_timelines(&archive).await.map_err(refused)?;
     let locked = Vec::from_iter(locked.iter().map(ToString::to_string));
     let locked = (!locked.is_empty()).then(|| Failure::refused(locked.join("\n")));
+    let members = args.members.ask().await;
+    let describe_members = |latest| members.as_ref().map(|it| it.describe(latest)).unwrap_or_default();
     let Some((latest, key)) = all.iter().rev().find_map(|it| Some((Saved::of(it)?, it.key()))) else {
         if args.output == Output::Table {
-            output::print(all.iter().map(describe).collect::<String>().as_bytes());
+            output::print(
+                (all.iter().map(describe).collect::<String>() + &describe_members(None)).as_bytes(),
+            );
         }
         return Err(locked.unwrap_or_else(|| Failure::refused(format!("{}: no backup found", args.from))));
     };
@@ -31,9 +35,15 @@ pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
             .collect::<String>()
     };
     let text = match args.output {
-        Output::Json => format!("{}\n", Value::from_iter(all.iter().filter_map(as_json))),
+        Output::Json => {
+            let mut list = Vec::from_iter(all.iter().filter_map(as_json));
+            if let (Some(members), Some(latest)) = (&members, list.last_mut()) {
+                members.add_to(latest, key);
+            }
+            format!("{}\n", Value::from(list))
+        }
         // A timeline that cannot be read may be the latest.
-        Output::Table if locked.is_some() => blocks(),
+        Output::Table if locked.is_some() => blocks() + describe_members(None).trim_start(),
         Output::Table => {
             let encryption = key.map_or_else(
                 || "not encrypted".to_owned(),
@@ -41,8 +51,9 @@ pub(super) async fn show(args: StatusArgs) -> Result<(), Failure> {
             );
             let (until, behind) = (shown(latest.complete_until), seconds_behind(&latest));
             format!(
-                "{}The latest restorable state is from {until}, {behind} s ago.\nIt is {encryption}.\n",
-                blocks()
+                "{}The latest restorable state is from {until}, {behind} s ago.\nIt is {encryption}.\n{}",
+                blocks(),
+                describe_members(Some(key))
             )
         }
     };

@@ -250,6 +250,11 @@ fn endpoint_urls(given: &[String], scheme: &str) -> Result<Vec<(String, String)>
     endpoints.into_iter().map(with_url).collect()
 }
 
+/// Whether the option or a variable is set, even to something invalid.
+pub fn has_endpoints(servers: &ServerArgs) -> bool {
+    !named_endpoints(&servers.endpoints, |name| std::env::var(name).ok()).is_ok_and(|named| named.is_empty())
+}
+
 /// The endpoints that the option or a variable names. An empty variable counts as none.
 fn named_endpoints(
     given: &[String],
