@@ -4,11 +4,11 @@
 //! the old key is needed only until the old timeline has expired.
 //!
 //! A missing key never turns encryption off. A writer does not write clear text while the archive has a timeline that
-//! it cannot decrypt, while another member encrypts, or in a cluster that was restored from an encrypted timeline.
+//! it cannot decrypt, while another member encrypts, or while a member has recorded that the backup is encrypted.
 
 use bytes::Bytes;
 
-use crate::manifest::{Head, Manifest, Parent};
+use crate::manifest::{Head, Manifest};
 use crate::{Error, Member, Store, names};
 
 /// Every encrypted object begins with this, and no other object does.
@@ -20,6 +20,7 @@ pub trait Cipher: Sync {
     fn key(&self) -> &str;
 
     /// False if the operator has turned encryption off. The cipher then only decrypts earlier timelines.
+    #[doc(hidden)]
     fn encrypts(&self) -> bool {
         true
     }
@@ -82,21 +83,17 @@ pub(crate) fn for_writing(store: &impl Store) -> Option<&dyn Cipher> {
     store.cipher().filter(|cipher| cipher.encrypts())
 }
 
-/// Refuses clear text while another member encrypts. The archive cannot show that before this member has led, or if
-/// the members do not share it.
-pub(crate) fn check_peers(store: &impl Store, member: &impl Member) -> Result<(), Error> {
-    match member.encrypting_peer() {
-        Some((member, key)) if for_writing(store).is_none() => Err(Error::PeerEncrypts { member, key }),
-        _ => Ok(()),
+/// Refuses clear text while another member encrypts, or any member has recorded that the backup is encrypted. The
+/// archive cannot show that if it is new, was emptied or is not shared.
+pub(crate) fn check_members(store: &impl Store, member: &impl Member) -> Result<(), Error> {
+    if for_writing(store).is_some() {
+        return Ok(());
     }
-}
-
-/// Refuses clear text in a cluster that was restored from an encrypted timeline, which may be in another archive.
-pub(crate) fn check_origin(store: &impl Store, member: &impl Member, origin: &Parent) -> Result<(), Error> {
-    if origin.is_encrypted && for_writing(store).is_none() && !member.is_encryption_off() {
-        return Err(Error::OriginEncrypted(origin.timeline));
+    match (member.encrypting_peer(), member.recorded_key()) {
+        (Some((member, key)), _) => Err(Error::PeerEncrypts { member, key }),
+        (None, Some((member, key))) => Err(Error::WasEncrypted { member, key }),
+        (None, None) => Ok(()),
     }
-    Ok(())
 }
 
 /// Keeps a writer without keys from overlooking an encrypted timeline whose manifest is lost.

@@ -164,12 +164,17 @@ pub enum Error {
         /// The beginning of its public key.
         key: String,
     },
-    /// The writer would write clear text, although the cluster was restored from this encrypted timeline.
+    /// The writer would write clear text, although a member has recorded that the backup is encrypted.
     #[error(
-        "refusing to write the backup in clear text, because this cluster was restored from the encrypted \
-         timeline {0:016x}: give all members a --backup-key-file or, to turn encryption off, --backup-unencrypted"
+        "refusing to write the backup in clear text, because {member} has recorded that it is encrypted with the \
+         key {key}...: give all members a --backup-key-file or, to turn encryption off, --backup-unencrypted"
     )]
-    OriginEncrypted(u64),
+    WasEncrypted {
+        /// The member's name, or "this member".
+        member: String,
+        /// The beginning of the public key.
+        key: String,
+    },
 }
 
 impl Error {

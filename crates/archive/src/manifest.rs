@@ -63,10 +63,6 @@ pub struct Parent {
     /// All of the parent is proven to be in the child's history.
     #[prost(bool, tag = "6")]
     pub(crate) is_prefix: bool,
-    /// The cluster was restored from the parent, which is encrypted. Version 0.3.0 does not record this.
-    #[doc(hidden)]
-    #[prost(bool, tag = "7")]
-    pub is_encrypted: bool,
 }
 
 impl Parent {

@@ -119,13 +119,15 @@ pub trait Member {
     fn restored_from(&self) -> Option<Parent>;
 
     /// The name of another member that encrypts the backup when it leads, and the ID of its key.
+    #[doc(hidden)]
     fn encrypting_peer(&self) -> Option<(String, String)> {
         None
     }
 
-    /// Whether the operator has explicitly turned encryption off, as opposed to giving no key.
-    fn is_encryption_off(&self) -> bool {
-        false
+    /// A member, which may be this one, that has recorded that the backup is encrypted, and the ID of that key.
+    #[doc(hidden)]
+    fn recorded_key(&self) -> Option<(String, String)> {
+        None
     }
 
     /// The last position that this member reported, or that a leader of its cluster passed on since it

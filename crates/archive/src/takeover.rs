@@ -316,7 +316,6 @@ async fn new_manifest(
             .copied()
             .collect();
     } else if let Some(parent) = member.restored_from() {
-        encryption::check_origin(store, member, &parent)?;
         // The parent may be unreadable, or in another archive. The timeline does not depend on it.
         let origin = Manifest::read(store, parent.timeline).await.ok().flatten();
         manifest.descend_from(parent.timeline, origin.as_ref(), true);

@@ -213,7 +213,7 @@ impl<'a, S: Store, M: Member> Writer<'a, S, M> {
                         self.appender.session = None;
                     }
                     // A snapshot in clear text must not be completed.
-                    if matches!(error, Error::PeerEncrypts { .. }) {
+                    if matches!(error, Error::PeerEncrypts { .. } | Error::WasEncrypted { .. }) {
                         self.background.job = None;
                     }
                     member.report(Report::Failed(error));
@@ -249,7 +249,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
     /// Returns a new job if `is_idle`, and whether the next round should follow at once.
     async fn round(&mut self, is_idle: bool) -> Result<(Option<Job<'a>>, bool), Error> {
         let (store, member) = (self.store, self.member);
-        encryption::check_peers(store, member)?;
+        encryption::check_members(store, member)?;
         self.mark_clock_step().await;
         if let Some(session) = &self.session
             && Head::read(store, session.position.timeline).await? != session.head
@@ -345,7 +345,7 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
 
     async fn append_last(&mut self) -> Result<(), Error> {
         let (store, member) = (self.store, self.member);
-        encryption::check_peers(store, member)?;
+        encryption::check_members(store, member)?;
         let Some(session) = &mut self.session else {
             let archived = member.position().map_or(0, |position| position.tip.index);
             return if archived < member.applied() {

@@ -4,10 +4,12 @@
 //! `objects` is the store, and `transfer` moves snapshots.
 //! `encrypted` applies the keys.
 //! `keeper` runs the writer on the leader, `member` connects it to the node and `peers` to the other members'
-//! logs. `peer_keys` tracks which of them encrypt. `state` is what it shares with the rest of the server. `restore` and `status` read an archive.
+//! logs. `key_record` remembers that the backup is encrypted, and `peer_keys` asks the other members.
+//! `state` is what it shares with the rest of the server. `restore` and `status` read an archive.
 
 mod encrypted;
 mod keeper;
+mod key_record;
 mod member;
 mod objects;
 mod partial;

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use super::*;
 use crate::manifest::MANIFEST;
 use crate::tests::{Archive, done};
-use crate::{Applied, Cause, Entry, Hash, Limits, LogRead, Millis, Position, Report, Writer};
+use crate::{Applied, Cause, Entry, Hash, Limits, LogRead, Millis, Parent, Position, Report, Writer};
 
 /// A leader that applies one command between two rounds, which are a minute apart.
 struct Leader<'a> {
@@ -18,7 +18,7 @@ struct Leader<'a> {
     applied: Cell<u64>,
     has_encrypting_peer: Cell<bool>,
     is_upload_stalled: Cell<bool>,
-    origin: Option<Parent>,
+    has_record: Cell<bool>,
     failure: RefCell<Option<Error>>,
 }
 
@@ -29,7 +29,7 @@ impl<'a> Leader<'a> {
             applied: applied.into(),
             has_encrypting_peer: false.into(),
             is_upload_stalled: false.into(),
-            origin: None,
+            has_record: false.into(),
             failure: None.into(),
         }
     }
@@ -71,15 +71,15 @@ impl Member for Leader<'_> {
         1
     }
     fn restored_from(&self) -> Option<Parent> {
-        self.origin.clone()
+        None
     }
     fn encrypting_peer(&self) -> Option<(String, String)> {
         self.has_encrypting_peer
             .get()
             .then(|| ("n2".into(), "key".into()))
     }
-    fn is_encryption_off(&self) -> bool {
-        self.archive.is_off
+    fn recorded_key(&self) -> Option<(String, String)> {
+        self.has_record.get().then(|| ("n3".into(), "key".into()))
     }
     fn position(&self) -> Option<Position> {
         None
@@ -204,19 +204,15 @@ fn a_writer_without_keys_stops_beside_an_encrypted_timeline_even_if_its_manifest
 }
 
 #[test]
-fn a_cluster_restored_from_an_encrypted_timeline_needs_a_key_or_encryption_turned_off() {
-    for (settings, is_encrypted) in SETTINGS.into_iter().flat_map(|it| [(it, false), (it, true)]) {
+fn only_a_writer_that_encrypts_starts_while_a_member_has_recorded_a_key() {
+    for settings in SETTINGS {
         let archive = archive(settings);
-        let mut leader = Leader::new(&archive, 1);
-        leader.origin = Some(Parent {
-            is_encrypted,
-            ..Parent::restored(9, 1)
-        });
-        let is_refused = is_encrypted && settings == (false, false);
+        let leader = Leader::new(&archive, 1);
+        leader.has_record.set(true);
         match leader.run(&mut leader.writer()) {
-            (true, None) if !is_refused => {}
-            (false, Some(Error::OriginEncrypted(9))) if is_refused => {}
-            other => panic!("{settings:?}, {is_encrypted}: {other:?}"),
+            (true, None) => assert_eq!(settings, (true, false)),
+            (false, Some(Error::WasEncrypted { .. })) => assert_ne!(settings, (true, false)),
+            other => panic!("{settings:?}: {other:?}"),
         }
     }
 }

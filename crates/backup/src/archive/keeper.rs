@@ -7,13 +7,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate::{LogReader, MetricsText, Status};
+use quorate::{DirDisk, LogReader, MetricsText, Status};
 use quorate_archive::{Error, Limits, Position, Writer, check_destination};
 use quorate_replica::supervise::supervise;
 use quorate_replica::{Archiver, Replica, Unchecked};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::key_record::KeyRecord;
 use super::member::{Failures, Leader, PAUSE};
 use super::objects::{Archive, ArchiveError, Objects, Place};
 use super::peer_keys::PeerKeys;
@@ -48,7 +49,7 @@ pub struct Backup {
 impl Backup {
     /// A backup that has not started yet.
     pub fn new(options: BackupOptions) -> Backup {
-        let state = Arc::new(BackupState::new(options.place.key_in_use().map(str::to_owned)));
+        let state = Arc::new(BackupState::new(KeyRecord::new(&options.place)));
         Backup { options, state }
     }
 
@@ -143,6 +144,7 @@ impl Keeper {
         tokio::select! {
             () = self.take_turns(uploads) => {}
             () = self.monitor() => {}
+            () = self.save_key_record() => {}
             () = self.confirm_current() => {}
         }
         // Aborts that take longer are left to the bucket's lifecycle rule.
@@ -185,6 +187,12 @@ impl Keeper {
         self.state.gaps.store(0, Relaxed);
         let poll = async {
             loop {
+                if self.state.keys.can_learn()
+                    && let Some(leader) = self.handle.leader()
+                    && let Some(answer) = self.handle.archive_key_at(leader).await
+                {
+                    self.state.keys.learn(&answer);
+                }
                 // A leader of an earlier release refuses the request. The log then keeps up to its limit.
                 if let Some(leader) = self.handle.leader()
                     && let Some(position) = self.handle.archive_position_at(leader).await
@@ -249,7 +257,7 @@ impl Keeper {
         let open = async {
             self.wait_for_format(failures).await;
             if !self.encrypts() {
-                self.peer_keys.refresh(&self.handle).await;
+                self.peer_keys.refresh(&self.handle, &self.state.keys).await;
             }
             loop {
                 match self.open().await {
@@ -269,7 +277,6 @@ impl Keeper {
             log: &self.log,
             peers: PeerLogs::default(),
             peer_keys: &self.peer_keys,
-            is_encryption_off: self.options.place.is_encryption_off(),
             archive: &archive,
             failures,
             uploads,
@@ -279,7 +286,7 @@ impl Keeper {
         let mut writer = Writer::new(&store, &member, Limits::new(retention));
         tokio::select! {
             never = writer.run() => match never {},
-            never = self.peer_keys.poll(&self.handle), if !self.encrypts() => match never {},
+            never = self.peer_keys.poll(&self.handle, &self.state.keys), if !self.encrypts() => match never {},
             () = self.log.stopped() => {}
         }
         match timeout(LAST_ENTRIES, writer.finish()).await {
@@ -288,6 +295,31 @@ impl Keeper {
             Err(_) => tracing::warn!(
                 "the latest changes were not backed up before shutdown: the backup destination timed out"
             ),
+        }
+    }
+
+    /// Saves what was learned from other members, or could not be saved at the start.
+    async fn save_key_record(&self) {
+        let failures = Failures::default();
+        let mut disk = None;
+        loop {
+            let save = async {
+                // Opened early and once: an operator may later put another directory at that path.
+                let disk = match &mut disk {
+                    Some(disk) => disk,
+                    none => none.insert(Arc::new(DirDisk::open(self.handle.data_dir())?)),
+                };
+                if self.state.keys.is_saved() {
+                    return Ok(());
+                }
+                let (state, disk) = (self.state.clone(), Arc::clone(disk));
+                tokio::task::spawn_blocking(move || state.keys.save(&*disk)).await?
+            };
+            if let Err(error) = save.await {
+                let reason = format!("cannot record whether the backup is encrypted: {error}");
+                failures.add(&self.state, &reason);
+            }
+            sleep(Duration::from_secs(1)).await;
         }
     }
 

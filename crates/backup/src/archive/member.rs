@@ -81,7 +81,6 @@ pub(super) struct Leader<'a> {
     pub log: &'a LogReader,
     pub peers: PeerLogs,
     pub peer_keys: &'a PeerKeys,
-    pub is_encryption_off: bool,
     pub archive: &'a Archive,
     pub failures: &'a Failures,
     /// Held by uploads until they are complete or aborted.
@@ -131,8 +130,9 @@ impl Member for Leader<'_> {
         self.peer_keys.encrypting(self.handle)
     }
 
-    fn is_encryption_off(&self) -> bool {
-        self.is_encryption_off
+    fn recorded_key(&self) -> Option<(String, String)> {
+        let own = self.state.keys.key().map(|key| ("this member".to_owned(), key));
+        own.or_else(|| self.peer_keys.recorded(self.handle))
     }
 
     fn position(&self) -> Option<Position> {

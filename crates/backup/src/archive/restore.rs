@@ -227,15 +227,17 @@ impl Recovery {
         })?;
 
         let (report, outcome) = mpsc::channel();
-        let (id, is_encrypted) = (chosen.id(), chosen.key().is_some());
+        let (id, key) = (chosen.id(), chosen.key().map(str::to_owned));
         let apply = move |store: &mut Replay, disk: &dyn Disk| {
             let result = apply_all(store, replay.clone(), &spool, count, &mut observer);
             let revision = result.as_ref().map(|proof| proof.revision);
             let revision = revision.map_err(|error| io::Error::other(error.to_string()));
             // The caller of `fetch` has no receiver, and gets the message alone.
             let _ = report.send(result);
-            let mut origin = Parent::restored(id, revision?);
-            origin.is_encrypted = is_encrypted;
+            let origin = Parent::restored(id, revision?);
+            if let Some(key) = &key {
+                super::key_record::write(disk, key)?;
+            }
             forget_history(&mut store.0)?;
             replace_file(disk, ORIGIN, &format!("{ORIGIN}.new"), &origin.to_bytes())
         };
@@ -352,7 +354,7 @@ fn forget_history(kv: &mut Kv) -> io::Result<()> {
     Ok(())
 }
 
-/// The timeline that this data directory was restored from. Only the next timeline depends on it, so a member
+/// The timeline that this data directory was restored from. It only labels the next timeline, so a member
 /// starts without it.
 pub(super) fn read_origin(disk: &dyn Disk) -> Option<Parent> {
     let read = || {

@@ -9,6 +9,8 @@ use quorate::{Index, LogRetention, MetricsText};
 use quorate_archive::{Journal, Millis, Parent, Position, Reading};
 use quorate_replica::Archiver;
 
+use super::key_record::KeyRecord;
+
 /// The log keeps at most this many bytes of entries that are not archived yet.
 pub(super) const MAX_RETAINED_BYTES: u64 = 2 << 30;
 
@@ -47,8 +49,7 @@ pub(crate) struct BackupState {
     pub(super) gaps: AtomicU64,
     pub(super) restored_from: OnceLock<Parent>,
     pub(super) bootstrap_cluster: OnceLock<u64>,
-    /// The ID of the key with which this member encrypts.
-    key: Option<String>,
+    pub(super) keys: KeyRecord,
 }
 
 pub(super) fn now() -> Millis {
@@ -57,9 +58,9 @@ pub(super) fn now() -> Millis {
 }
 
 impl BackupState {
-    pub(super) fn new(key: Option<String>) -> BackupState {
+    pub(super) fn new(keys: KeyRecord) -> BackupState {
         BackupState {
-            key,
+            keys,
             journal: Mutex::default(),
             created: Instant::now(),
             position: Mutex::default(),
@@ -89,6 +90,9 @@ impl Archiver for BackupState {
         if let Some(parent) = super::restore::read_origin(disk) {
             self.restored_from.get_or_init(|| parent);
         }
+        self.keys.load(disk);
+        // The keeper retries, and reports a failure.
+        let _ = self.keys.save(disk);
     }
 
     fn applied(&self, index: Index, revision: i64) {
@@ -112,7 +116,7 @@ impl Archiver for BackupState {
     }
 
     fn key_id(&self) -> String {
-        self.key.clone().unwrap_or_default()
+        self.keys.answer()
     }
 }
 
@@ -195,7 +199,7 @@ impl BackupState {
         page.gauge("quorate_backup_gaps", about, self.gaps.load(Relaxed));
         let about = "Always 1. The label is the key with which this member encrypts the backup when it leads, or 'none'.";
         page.family("quorate_backup_key_info", "gauge", about);
-        let key = self.key.as_deref().unwrap_or("none");
+        let key = self.keys.in_use().unwrap_or("none");
         page.sample("quorate_backup_key_info", &format!("key=\"{key}\""), 1);
         let about = "Bytes of log that this member retains until they are archived.";
         page.gauge(

@@ -96,6 +96,8 @@ fn roles(name: &str) -> &'static [Role] {
         // The server's records, and the certificates that it generates for itself, as etcd does.
         "events" | "repair-history" => &[Server, OutlivesId],
         "events.new" | "repair-history.new" | "journal" | "journal.old" => &[Server],
+        "backup-encrypted" => &[Server, OutlivesId, Restored],
+        "backup-encrypted.new" => &[Server, Restored],
         "fixtures" => &[Early],
 
         // Displaced data.
