@@ -106,7 +106,7 @@ proptest! {
             let names @ [node, id, ..] = picks.map(|at| NAMES[at]);
             let (before, mut register) = (queries.each_ref().map(|query| read(kv, query)), registration(names));
             let some = before[2].instances.get(picks[0]).cloned().unwrap_or_default();
-            register.replace_checks = kind == 0;
+            register.replace_checks = kind == 0 || kind == 11;
             if kind == 1 || kind == 11 {
                 (register.service, register.checks[0].service_id) = (None, String::new());
             }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use axum::http::StatusCode;
+use axum::http::{HeaderValue, StatusCode};
 use axum::response::Response;
 use quorate_kv::Access;
 use quorate_kv::consul::catalog::{
@@ -125,28 +125,28 @@ pub(crate) async fn register_check(request: &Request) -> Result<Response, Error>
         .map(done)
 }
 
-/// On the host's own node, a check covers all its instances. Where that is not possible, it covers the only node.
+/// On the host's own node, a check can cover instances on other nodes too. But a connection may come from a load
+/// balancer, so its check goes to its only node, where calls through the balancer's other addresses find it.
 async fn register_host_check(request: &Request, agent: Agent, mut check: Check) -> Result<(), Error> {
     let records = host::records(request, &agent).await?;
     let (origin, records) = (agent.origin.clone().unwrap_or_default(), &records.value);
     let only_node = host::only_node(&agent, records);
-    if host::may_check(request, &agent, records) {
+    let is_forwarded = request.forwarded_for.is_some();
+    let is_elsewhere = only_node.as_ref().is_ok_and(|(node, _)| *node != agent.node);
+    if host::may_check(request, &agent, records) && (is_forwarded || !is_elsewhere) {
         let former = host::check_on_other_node(&agent, records, &check.id);
         if let Some((_, old)) = former {
             (check.status, check.output) = (old.status, old.output.clone());
         }
         let local_host = host::local_host(request, &agent, records);
-        match register(
-            request,
-            on_node(&agent.node, origin.clone(), vec![check.clone()]),
-            local_host,
-        )
-        .await
-        {
+        let registration = Register {
+            // Without an instance, this makes the check cover all addresses.
+            replace_checks: is_forwarded,
+            ..on_node(&agent.node, origin.clone(), vec![check.clone()])
+        };
+        match register(request, registration, local_host).await {
             // A user may have a permission only for the node of its instances.
-            Err(Error::Replica(error))
-                if error.code() == Code::PermissionDenied
-                    && only_node.as_ref().is_ok_and(|(node, _)| *node != agent.node) => {}
+            Err(Error::Replica(error)) if error.code() == Code::PermissionDenied && is_elsewhere => {}
             Err(error) => return Err(error),
             Ok(()) => {
                 if let Some((node, _)) = former {
@@ -263,11 +263,16 @@ pub(crate) async fn heartbeat(
 pub(crate) async fn service(request: &Request, id: &[u8]) -> Result<Response, Error> {
     let (agent, id) = (agent(request, &[]).await?, argument(id, "service ID")?);
     let found = find(request, agent, Id::Service(id.clone()), Access::Read).await?;
-    let service = found
+    let (service, node) = found
         .filter(|record| record.removed_at().is_none())
-        .and_then(|record| record.service)
+        .and_then(|record| Some((record.service?, record.node)))
         .ok_or_else(|| Error::NotFound(format!("unknown service ID: {id}")))?;
-    Ok(request.json(&ServiceJson::of_agent(&service)))
+    let mut response = request.json(&ServiceJson::of_agent(&service));
+    // Consul's body has no node, but a client needs it for `?node=`.
+    if let Ok(node) = HeaderValue::try_from(node) {
+        response.headers_mut().insert("x-quorate-node", node);
+    }
+    Ok(response)
 }
 
 pub(crate) async fn services(request: &Request) -> Result<Response, Error> {

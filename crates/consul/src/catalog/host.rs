@@ -97,14 +97,14 @@ pub(super) fn only_node(agent: &Agent, records: &Listing) -> Result<(String, Str
     }
 }
 
-/// Whether a check may cover the agent's whole host.
+/// Whether a check on the node of the agent's host may cover instances on other nodes.
 pub(super) fn may_check(request: &Request, agent: &Agent, records: &Listing) -> bool {
     request.handle().knows_host_checks()
         && agent.origin.is_some()
         && (request.forwarded_for.is_some() || !records.hides_hosts)
 }
 
-/// A check that the host has registered on the node of an instance, as it did before finalization, and that node.
+/// A check that the host has registered on the node of an instance, and that node.
 pub(super) fn check_on_other_node<'a>(
     agent: &Agent,
     records: &'a Listing,

@@ -151,6 +151,7 @@ impl Draft<'_> {
         let is_from_host = extension.knows_hosts && !register.origin.is_empty();
         let is_hosts_node =
             extension.knows_hosts && (!is_from_host || register.origin.eq_ignore_ascii_case(&node));
+        let is_whole_host = register.replace_checks && register.service.is_none();
         if let Some(service) = register.service {
             check_limit(service.tags.len(), MAX_TAGS, "tags")?;
             if is_from_host && extension.may_move {
@@ -163,10 +164,16 @@ impl Draft<'_> {
                 let kept = Vec::from_iter(kept.map(|check| moved_to(&node, check)));
                 register.checks.extend(kept);
             }
+            let becomes_covered = is_from_host && self.cover_node(&register.origin, &node)?;
             let instance = self.put_instance(&node, service)?;
+            if becomes_covered {
+                instance.modify_index = revision;
+            }
             if is_from_host && instance.origin != register.origin {
                 // The checks of its former host end for it, and those of the new one begin.
-                if state.checks_of_host(&instance.origin)? != state.checks_of_host(&register.origin)? {
+                if state.checks_of_host(&instance.origin, &node)?
+                    != state.checks_of_host(&register.origin, &node)?
+                {
                     instance.modify_index = revision;
                 }
             }
@@ -190,7 +197,7 @@ impl Draft<'_> {
             let covers_host =
                 is_hosts_node && check.id == NODE_MAINTENANCE && check.definition.kind() == Kind::Maintenance;
             if extension.knows_host_checks && is_from_host && is_hosts_node && check.is_of_host() {
-                self.checked_host = Some(register.origin.clone());
+                self.cover_host(&register.origin, is_whole_host)?;
             }
             self.put_check(&node, check, covers_host)?;
         }

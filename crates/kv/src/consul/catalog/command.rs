@@ -70,7 +70,8 @@ pub struct Register {
     /// Checks of the node or of any instance on it. A monitored one that exists keeps its status.
     #[prost(message, repeated, tag = "6")]
     pub checks: Vec<Check>,
-    /// Whether the instance loses its other checks.
+    /// Whether the instance loses its other checks. From feature level 7, without an instance: whether the checks of
+    /// the origin's own node cover its instances at all addresses, because it is known to be a single host.
     #[prost(bool, tag = "7")]
     pub replace_checks: bool,
     /// The memory that the proposer could give to all monitored checks, if it became the leader.

@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use prost::Message;
 
+use super::coverage::Coverage;
 use super::rows::{self, key, named};
 use super::{Check, Id, Record};
 use crate::consul::State;
@@ -20,8 +21,8 @@ pub(super) struct Draft<'a> {
     pub state: State<'a>,
     /// The revision that the command will make.
     pub revision: i64,
-    /// The host that the command makes the checks of its node cover.
-    pub checked_host: Option<String>,
+    /// What the checks of the command's host will cover, if it decides that.
+    pub coverage: Option<Coverage>,
     /// Each record that was read, as it is stored and as it will be.
     records: BTreeMap<Bytes, [Option<Record>; 2]>,
 }
@@ -31,7 +32,7 @@ impl<'a> Draft<'a> {
         Draft {
             state,
             revision: state.reader.latest + 1,
-            checked_host: None,
+            coverage: None,
             records: BTreeMap::new(),
         }
     }
@@ -93,7 +94,7 @@ impl<'a> Draft<'a> {
         let (mut rows, mut risen) = (self.changed_links(), BTreeMap::new());
         self.mark_shared_ids(&mut rows)?;
         let mut differences = self.differences()?;
-        for index in self.mark_checked_hosts(&mut rows)? {
+        for index in self.write_coverage(&mut rows)? {
             differences.entry(index).or_default();
         }
         for (row, difference) in differences {

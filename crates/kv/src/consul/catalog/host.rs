@@ -4,11 +4,9 @@
 //! name, and every instance that it has registered, although one with an address of its own is on another node.
 //! `resolve` finds one of them by its ID. The rules here concern them all.
 
-use std::collections::BTreeSet;
-
 use bytes::Bytes;
 
-use super::draft::{Draft, Rows};
+use super::draft::Draft;
 use super::rows::{self, key, named};
 use super::{Check, Id, Listing, Record, Service};
 use crate::consul::State;
@@ -50,28 +48,21 @@ impl Listing {
 }
 
 impl State<'_> {
-    /// The host whose instances the checks of a node cover. Its name differs from the node's at most in case.
-    fn host_checked_by(&self, node: &str) -> Result<Option<String>, Error> {
-        let host = self.value(&named(rows::CHECKED_HOSTS, node))?;
-        Ok(host.map(|host| String::from_utf8_lossy(&host).into_owned()))
-    }
-
-    /// The checks that cover all instances of a host, including its maintenance.
-    pub(super) fn checks_of_host(&self, host: &str) -> Result<Vec<Check>, Error> {
-        let Some(mut node) = self.record(&named(rows::NODES, host))? else {
+    /// The checks of a host, including its maintenance, that cover its instances on another node.
+    pub(super) fn checks_of_host(&self, host: &str, node: &str) -> Result<Vec<Check>, Error> {
+        let Some(mut own) = self.record(&named(rows::NODES, host))? else {
             return Ok(Vec::new());
         };
-        let is_maintained = node.host_maintenance().is_some();
-        let is_checked =
-            node.checks.iter().any(Check::is_of_host) && self.host_checked_by(host)?.as_deref() == Some(host);
-        node.checks.retain(|check| {
+        let is_maintained = own.host_maintenance().is_some();
+        let is_checked = own.checks.iter().any(Check::is_of_host) && self.coverage(host)?.covers(host, node);
+        own.checks.retain(|check| {
             if check.is_of_host() {
                 is_checked
             } else {
                 is_maintained
             }
         });
-        Ok(node.checks)
+        Ok(own.checks)
     }
 }
 
@@ -86,51 +77,9 @@ impl Draft<'_> {
         unlimited(self.state.links(&prefix, max, &mut { Limit::NONE }, |_| true))
     }
 
-    /// Marks a host as checked until its last check is gone. Returns the keys of the indexes that must rise because
-    /// instances on other nodes now show other checks.
-    pub(super) fn mark_checked_hosts(&self, rows: &mut Rows) -> Result<BTreeSet<Bytes>, Error> {
-        let versions = |node: Option<&Record>| {
-            let checks = node.into_iter().flat_map(|node| &node.checks);
-            Vec::from_iter(
-                checks
-                    .filter(|check| check.is_of_host())
-                    .map(|check| check.modify_index),
-            )
-        };
-        let mut hosts = Vec::new();
-        for (old, new) in self.changes().filter(|(old, _)| old.host.is_some()) {
-            let remaining = versions(new);
-            if versions(Some(old)) != remaining
-                && let Some(host) = self.state.host_checked_by(&old.node)?
-            {
-                if remaining.is_empty() {
-                    rows.insert(named(rows::CHECKED_HOSTS, &host), None);
-                }
-                hosts.push(host);
-            }
-        }
-        if let Some(host) = &self.checked_host
-            && let former = self.state.host_checked_by(host)?
-            && former.as_ref() != Some(host)
-        {
-            rows.insert(named(rows::CHECKED_HOSTS, host), Some(host.clone().into()));
-            hosts.extend(former.into_iter().chain([host.clone()]));
-        }
-        let mut indexes = BTreeSet::new();
-        for host in hosts {
-            for row in self.instances_of(&host, "", usize::MAX)? {
-                if let Some((service, node)) = rows::service_in(&row).zip(rows::node_in(&row))
-                    && !node.eq_ignore_ascii_case(&host)
-                {
-                    indexes.extend([named(rows::SERVICE_INDEX, service), key(rows::ALL_INDEX, &[])]);
-                }
-            }
-        }
-        Ok(indexes)
-    }
-
     /// The counters of the shared IDs that a deregistration makes unique again: a client has removed the older of a
-    /// host's two instances with one ID, so the other is the same instance at its new address.
+    /// host's two instances with one ID, so the other is the same instance at its new address. Two hosts
+    /// behind a load balancer would look the same, which is why they need unique IDs.
     pub(super) fn ended_ambiguities(&self) -> Result<Vec<Bytes>, Error> {
         let mut counters = Vec::new();
         for (old, new) in self.changes().filter(|(old, _)| !old.origin.is_empty()) {

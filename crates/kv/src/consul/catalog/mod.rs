@@ -6,11 +6,13 @@
 //! | `rows` | The keys of records, and the links and counters that are derived from them |
 //! | `command`, `apply`, `draft` | The commands, their rules, and their writes |
 //! | `host` | What belongs to a client's host: its maintenance and checks, and instances that change their address |
+//! | `coverage` | Which of its instances a host's checks cover |
 //! | `removal` | Unreachable instances, which are hidden until they respond |
 //! | `query`, `resolve` | Reads, and the search for an instance or check by its ID |
 
 mod apply;
 mod command;
+mod coverage;
 mod draft;
 mod host;
 mod query;

@@ -172,21 +172,22 @@ impl State<'_> {
             if origin.is_empty() || origin.eq_ignore_ascii_case(node) {
                 continue;
             }
-            if !hosts.contains_key(origin) {
+            let place = (origin.clone(), node.clone());
+            if !hosts.contains_key(&place) {
                 let mut host = Record {
                     node: origin.clone(),
-                    checks: self.checks_of_host(origin)?,
+                    checks: self.checks_of_host(origin, node)?,
                     ..Record::default()
                 };
                 limit.spend(1 + host.checks.len(), 0)?;
                 self.redact(&mut host);
-                hosts.insert(origin.clone(), host.checks);
+                hosts.insert(place.clone(), host.checks);
             }
             let is_maintained = listing
                 .nodes
                 .get(node)
                 .is_some_and(|node| node.check(NODE_MAINTENANCE).is_some());
-            for check in hosts[origin]
+            for check in hosts[&place]
                 .iter()
                 .filter(|check| check.is_of_host() || !is_maintained)
             {

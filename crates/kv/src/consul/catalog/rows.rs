@@ -37,7 +37,7 @@ pub(super) const BY_ID: &str = "by-id";
 pub(super) const BY_ORIGIN: &str = "by-origin";
 /// Counts the nodes with an ID, from the time at which there is a second one.
 pub(super) const SHARED: &str = "shared";
-/// Marks the nodes whose checks cover a whole host. The value is its origin.
+/// Marks the nodes whose checks cover instances on other nodes. The value is a `Coverage`.
 pub(super) const CHECKED_HOSTS: &str = "checked-hosts";
 /// Counts the instances of each service, and those with each tag.
 pub(super) const TAGS: &str = "tags";

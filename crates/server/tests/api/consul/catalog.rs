@@ -259,9 +259,80 @@ async fn roles_decide_about_each_service() {
 }
 
 #[tokio::test]
+async fn a_check_of_a_host_behind_a_load_balancer_covers_no_other_host() {
+    let web = |id: &str, address: &str| json!({"Name": "web", "ID": id, "Address": address});
+    let disk = json!({"Name": "disk", "TTL": "1h"});
+    for is_check_first in [true, false] {
+        let (one, consul) = start().await;
+        crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
+        let mut calls = [
+            ("check/register", disk.clone()),
+            ("service/register", web("a", "127.0.0.2")),
+        ];
+        calls.rotate_left(usize::from(!is_check_first));
+        for (path, body) in calls {
+            consul.agent(path, body).await;
+        }
+        consul.register(web("b", "127.0.0.3")).await;
+        consul.register(web("a-2", "127.0.0.2")).await;
+        assert_eq!(consul.nodes("web?passing").await, ["127.0.0.3"]);
+
+        // The other host restarts its instance after those of the dead host were removed.
+        for id in ["a", "a-2", "b"] {
+            consul.agent(&format!("service/deregister/{id}"), json!({})).await;
+        }
+        consul.register(web("b", "127.0.0.3")).await;
+        consul.register(web("a", "127.0.0.2")).await;
+        assert_eq!(consul.nodes("web?passing").await, ["127.0.0.3"]);
+        consul.agent("check/pass/disk", json!({})).await;
+        assert_eq!(consul.nodes("web?passing").await, ["127.0.0.2", "127.0.0.3"]);
+    }
+}
+
+#[tokio::test]
+async fn a_check_of_a_host_is_found_through_another_address_of_a_load_balancer() {
+    let (one, consul) = start().await;
+    crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
+    // The header stands in for a connection from the second address.
+    let second = consul.with("x-forwarded-for", "127.0.0.9");
+    consul
+        .register(json!({"Name": "web", "Address": "127.0.0.2"}))
+        .await;
+    consul
+        .agent("check/register", json!({"Name": "disk", "TTL": "1h"}))
+        .await;
+    second
+        .register(json!({"Name": "db", "Address": "127.0.0.2"}))
+        .await;
+    assert!(consul.nodes("db?passing").await.is_empty());
+    second.agent("check/pass/disk", json!({})).await;
+    assert_eq!(consul.nodes("db?passing").await, ["127.0.0.2"]);
+    consul.agent("check/fail/disk?node=127.0.0.2", json!({})).await;
+    assert!(consul.nodes("web?passing").await.is_empty());
+}
+
+#[tokio::test]
+async fn a_check_of_a_host_follows_instances_that_move_one_at_a_time() {
+    let (one, consul) = start().await;
+    crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
+    consul
+        .agent("check/register", json!({"Name": "disk", "TTL": "1h"}))
+        .await;
+    for address in ["127.0.0.2", "127.0.0.3"] {
+        for id in ["web-1", "web-2"] {
+            consul
+                .register(json!({"Name": "web", "ID": id, "Address": address}))
+                .await;
+            assert!(consul.nodes("web?passing").await.is_empty(), "{id} at {address}");
+        }
+    }
+}
+
+#[tokio::test]
 async fn a_check_of_a_host_leaves_the_node_of_an_instance_once_its_user_may_cover_the_host() {
     let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
     crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
+    let consul = consul.with("x-forwarded-for", "127.0.0.1");
     consul
         .register(json!({"Name": "web", "Address": "127.0.0.2"}))
         .await;

@@ -23,6 +23,12 @@ struct Model {
     ages: Vec<(String, &'static str)>,
     /// Whether each host's own check passes.
     checks: BTreeMap<usize, bool>,
+    /// The node of the first host's check.
+    check_node: String,
+    /// The other nodes that it covers from the host's own node.
+    covered: BTreeSet<String>,
+    /// Whether the first host has since added an instance at a second address.
+    is_balancer: bool,
 }
 
 impl Model {
@@ -50,8 +56,16 @@ impl Model {
             self.ages.retain(|other| *other != key);
             self.ages.push(key);
         }
+        let count = self.instances.len();
         if id != "web" {
             self.instances.retain(|key, own| (key.1, *own) != (id, host));
+        }
+        if host == 0 && self.check_node == HOSTS[0] && node != HOSTS[0] && !self.covered.contains(node) {
+            self.is_balancer |= count == self.instances.len() && !self.other_nodes(0).is_empty();
+            if !self.is_balancer {
+                self.covered = self.other_nodes(0);
+                self.covered.insert(node.to_owned());
+            }
         }
         self.instances.insert((node.to_owned(), id), host);
         self.recount(host, id);
@@ -69,8 +83,22 @@ impl Model {
         }
     }
 
-    fn is_in_service(&self, host: usize) -> bool {
-        !self.maintained.contains(&host) && self.checks.get(&host) != Some(&false)
+    /// Without `X-Forwarded-For`, a check is put on the only node in use, or else on the host's own.
+    fn place_check(&mut self) {
+        let mut nodes = BTreeSet::from_iter(self.of_host(0).map(|key| key.0.clone()));
+        nodes.extend(self.checks.contains_key(&0).then(|| self.check_node.clone()));
+        self.check_node = nodes
+            .pop_first()
+            .filter(|_| nodes.is_empty())
+            .unwrap_or(HOSTS[0].to_owned());
+        (self.covered, self.is_balancer) = (self.other_nodes(0), false);
+    }
+
+    fn is_in_service(&self, host: usize, node: &str) -> bool {
+        let is_covered = host != 0
+            || node == self.check_node
+            || self.check_node == HOSTS[0] && self.covered.contains(node);
+        !self.maintained.contains(&host) && (!is_covered || self.checks.get(&host) != Some(&false))
     }
 
     /// The node that a call means, or its status.
@@ -97,12 +125,13 @@ impl Model {
             .map(|(key, _)| key)
     }
 
+    fn other_nodes(&self, host: usize) -> BTreeSet<String> {
+        let nodes = self.of_host(host).map(|key| key.0.clone());
+        nodes.filter(|node| node != HOSTS[host]).collect()
+    }
+
     fn is_ambiguous(&self, host: usize) -> bool {
-        let others = self
-            .of_host(host)
-            .map(|key| &key.0)
-            .filter(|node| *node != HOSTS[host]);
-        host == 0 && BTreeSet::from_iter(others).len() > 1
+        host == 0 && self.other_nodes(host).len() > 1
     }
 }
 
@@ -172,6 +201,9 @@ async fn generated_calls_match_the_model() {
                 10 | 11 => {
                     let is_served = !model.is_ambiguous(host);
                     if is_served {
+                        if host == 0 {
+                            model.place_check();
+                        }
                         model.checks.entry(host).or_insert(false);
                     }
                     body = json!({"Name": "disk", "TTL": "1h"}).to_string();
@@ -209,7 +241,7 @@ async fn generated_calls_match_the_model() {
                 let wanted = model
                     .instances
                     .iter()
-                    .filter(|(_, host)| is_all || model.is_in_service(**host));
+                    .filter(|(key, host)| is_all || model.is_in_service(**host, &key.0));
                 let wanted = Vec::from_iter(wanted.map(|(key, _)| key.0.clone()));
                 assert_eq!(
                     consul.nodes(query).await,
