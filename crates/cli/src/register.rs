@@ -138,6 +138,13 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         });
     }
     notes.iter().for_each(|note| print(&format!("Note: {note}")));
+    if !args.dry_run && ambiguous == 0 && left_out < registrations.len() && agent.is_ambiguous().await? {
+        print(
+            "Note: this host has services at several addresses, like a load balancer, so agent/maintenance, \
+             agent/services and agent/checks fail with status 409. Unless a load balancer is in between, send \
+             X-Forwarded-For with the address from which the host connects in those calls.",
+        );
+    }
     match (left_out, ambiguous) {
         (0, 0) => Ok(()),
         (0, count) => Err(Failure::refused(format!(

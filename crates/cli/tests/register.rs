@@ -136,6 +136,47 @@ async fn a_former_address_is_replaced_or_reported() {
     assert_eq!(catalog.addresses("web"), json!(["127.0.0.8"]));
 }
 
+#[tokio::test]
+async fn a_refused_registration_keeps_the_instance_at_its_former_address() {
+    let catalog = Catalog::start("register-refused").await;
+    ends(&catalog.register(&[r#"service { name = "web" }"#]), 0, &[]);
+    let outside = r#"service { name = "web" check { tcp = "[::1]:1" interval = "1h" } }"#;
+    ends(
+        &catalog.register(&[r#"advertise_addr = "127.0.0.7""#, outside]),
+        1,
+        &["left out"],
+    );
+    assert_eq!(catalog.addresses("web?passing"), json!(["127.0.0.1"]));
+}
+
+#[tokio::test]
+async fn a_host_that_looks_like_a_load_balancer_is_told_the_remedy() {
+    let catalog = Catalog::start("register-two-addresses").await;
+    let files = [
+        r#"advertise_addr = "127.0.0.7" service { name = "web" }"#,
+        r#"service { name = "db" address = "127.0.0.8" }"#,
+    ];
+    assert!(!printed(&catalog.register(&files[..1])).contains("409"));
+    let output = catalog.register(&files);
+    ends(&output, 0, &[]);
+    says(&printed(&output), &["409", "X-Forwarded-For"]);
+    let header = ["X-Forwarded-For: 127.0.0.1"];
+    let status = |headers| {
+        admin::http(
+            &catalog.address,
+            "PUT /v1/agent/maintenance?enable=true",
+            headers,
+            "",
+        )
+        .0
+    };
+    assert_eq!((status(&[]), status(&header)), (409, 200));
+    assert_eq!(
+        (catalog.addresses("web?passing"), catalog.addresses("db?passing")),
+        (json!([]), json!([]))
+    );
+}
+
 /// Consul 1.7.3 has the same checks for `web` and `both`.
 #[tokio::test]
 async fn a_later_definition_drops_no_check() {

@@ -1,6 +1,6 @@
 //! Sends registrations to a member's agent API, and finds what an earlier run has left at another address.
 
-use reqwest::{Method, StatusCode};
+use reqwest::{Method, Response, StatusCode};
 use serde_json::Value;
 
 use super::causes;
@@ -36,33 +36,70 @@ impl Agent {
         Failure::unreachable(format!("{}: {why}; running the command again is safe", self.url))
     }
 
-    async fn call(&self, method: Method, path: &str, body: String) -> Result<(StatusCode, String), Failure> {
+    async fn send(&self, method: Method, path: &str, body: String) -> Result<Response, Failure> {
         let url = format!("{}/v1/agent/{path}", self.url.trim_end_matches('/'));
         let mut request = self.client.request(method, url).body(body);
         if let Some(token) = &self.token {
             request = request.header("X-Consul-Token", token);
         }
-        let failed = |error| self.failure(&causes(&error));
-        let response = request.send().await.map_err(failed)?;
-        Ok((response.status(), response.text().await.map_err(failed)?))
+        request
+            .send()
+            .await
+            .map_err(|error| self.failure(&causes(&error)))
+    }
+
+    async fn text(&self, response: Response) -> Result<String, Failure> {
+        response
+            .text()
+            .await
+            .map_err(|error| self.failure(&causes(&error)))
+    }
+
+    async fn call(&self, method: Method, path: &str, body: String) -> Result<(StatusCode, String), Failure> {
+        let response = self.send(method, path, body).await?;
+        Ok((response.status(), self.text(response).await?))
     }
 
     async fn get(&self, path: &str) -> Result<(StatusCode, String), Failure> {
         self.call(Method::GET, path, String::new()).await
     }
 
-    /// Whether an instance has the address of the connection, and `address` is another. Unlike one with an address of
-    /// its own, it cannot be a working instance of another host behind the same load balancer.
-    async fn is_misplaced(&self, id: &str, address: &str) -> Result<bool, Failure> {
-        let (status, text) = self.get(&format!("service/{id}")).await?;
-        let has_no_address = serde_json::from_str::<Value>(&text).is_ok_and(|old| old["Address"] == "");
-        Ok(status.is_success()
-            && has_no_address
-            && self
-                .get(&format!("service/{id}?node={}", escaped(address)))
-                .await?
-                .0
-                == StatusCode::NOT_FOUND)
+    /// The node of an instance that has the address of the connection; empty if the member is too old to name it.
+    /// Unlike an instance with an address of its own, it cannot be another host's behind the same load balancer.
+    async fn node_without_address(&self, path: &str) -> Result<Option<String>, Failure> {
+        let response = self.send(Method::GET, path, String::new()).await?;
+        let node = response
+            .headers()
+            .get("x-quorate-node")
+            .and_then(|node| node.to_str().ok());
+        let node = node.unwrap_or_default().to_owned();
+        let instance = serde_json::from_str::<Value>(&self.text(response).await?);
+        Ok(instance.is_ok_and(|old| old["Address"] == "").then_some(node))
+    }
+
+    /// Removes the instance that a registration at `address` has left on its former node. A failure leaves the ID
+    /// ambiguous, which the caller reports. Returns whether the registration must be repeated.
+    async fn remove_former(&self, id: &str, former: &str, address: &str) -> Result<bool, Failure> {
+        let on = |node| format!("{id}?node={}", escaped(node));
+        let remove = async |instance: String| {
+            let path = format!("service/deregister/{instance}");
+            Ok::<_, Failure>(self.call(Method::PUT, &path, String::new()).await?.0.is_success())
+        };
+        // The member may have moved the instance, or updated it in place.
+        let is_left = self
+            .node_without_address(&format!("service/{}", on(former)))
+            .await?
+            .is_some();
+        // Until an upgrade from 0.3.0 is finalized, an ID stays ambiguous as long as one of its instances exists.
+        Ok(is_left
+            && remove(on(former)).await?
+            && self.get(&format!("service/{id}")).await?.0 == StatusCode::CONFLICT
+            && remove(on(address)).await?)
+    }
+
+    /// Whether the member takes this host for a load balancer, and so refuses calls about the whole host.
+    pub async fn is_ambiguous(&self) -> Result<bool, Failure> {
+        Ok(self.get("services").await?.0 == StatusCode::CONFLICT)
     }
 
     /// Fails if the member does not respond.
@@ -76,29 +113,39 @@ impl Agent {
                 Outcome::Refused(reason(status, &text))
             });
         };
-        let mut consequence = "";
-        if let Some(address) = registration.body["address"]
-            .as_str()
-            .filter(|text| !text.is_empty())
-            && self.is_misplaced(&id, address).await?
+        let address = registration.body["address"].as_str().unwrap_or_default();
+        let mut former = None;
+        if !address.is_empty()
+            && let Some(node) = self.node_without_address(&format!("service/{id}")).await?
+            && self
+                .get(&format!("service/{id}?node={}", escaped(address)))
+                .await?
+                .0
+                == StatusCode::NOT_FOUND
         {
-            let path = format!("service/deregister/{id}");
-            let (status, text) = self.call(Method::PUT, &path, String::new()).await?;
-            if !status.is_success() {
-                return Ok(Outcome::Refused(reason(status, &text)));
+            if node.is_empty() {
+                let problem =
+                    "it is registered at another address; deregister it first, or upgrade the member";
+                return Ok(Outcome::Refused(problem.to_owned()));
             }
-            consequence = "; its instance at the former address was removed";
+            former = Some(node);
         }
-        let (status, text) = self
-            .call(Method::PUT, "service/register?replace-existing-checks=true", body)
-            .await?;
+        // The former instance goes last, so that it stays if the registration is refused.
+        let path = "service/register?replace-existing-checks=true";
+        let (mut status, mut text) = self.call(Method::PUT, path, body.clone()).await?;
+        if let Some(former) = former
+            && status.is_success()
+            && self.remove_former(&id, &former, address).await?
+        {
+            (status, text) = self.call(Method::PUT, path, body).await?;
+        }
         if status == StatusCode::NOT_FOUND {
             return Err(Failure::refused(format!(
                 "{} is not a Consul port; see --listen-consul-urls",
                 self.url
             )));
         } else if !status.is_success() {
-            return Ok(Outcome::Refused(reason(status, &text) + consequence));
+            return Ok(Outcome::Refused(reason(status, &text)));
         }
         // The user need not have the permission to read it.
         match self.get(&format!("service/{id}")).await? {
