@@ -25,9 +25,14 @@ fn entry(command: Command) -> bytes::Bytes {
 
 /// An entry with the rules of a feature level.
 fn entry_at(level: u32, command: Command) -> bytes::Bytes {
+    entry_from(false, level, command)
+}
+
+fn entry_from(is_single_host: bool, level: u32, command: Command) -> bytes::Bytes {
     let (mut extension, command) = (Extension::default(), Some(command));
     (extension.knows_hosts, extension.may_move) = (level >= HOSTS_LEVEL, level >= HOSTS_LEVEL);
     extension.knows_host_checks = level >= HOST_CHECKS_LEVEL;
+    extension.is_single_host = extension.knows_host_checks && is_single_host;
     Proposal { id: 1, command }.to_extended_entry(None, extension)
 }
 
@@ -102,11 +107,11 @@ proptest! {
         kv.apply(next(kv), &keyspace::Command::Separate.encode(None)).unwrap();
         let queries = [Query::Service("a".into()), Query::Node("a".into()), Query::All, Query::Tags, Query::Nodes];
         for (step, (kind, picks)) in steps.into_iter().enumerate() {
-            let entry = |command| entry_at(if step < finalized_at { FEATURE_LEVEL } else { HOST_CHECKS_LEVEL }, command);
+            let entry = |command| entry_from(kind == 11, if step < finalized_at { FEATURE_LEVEL } else { HOST_CHECKS_LEVEL }, command);
             let names @ [node, id, ..] = picks.map(|at| NAMES[at]);
             let (before, mut register) = (queries.each_ref().map(|query| read(kv, query)), registration(names));
             let some = before[2].instances.get(picks[0]).cloned().unwrap_or_default();
-            register.replace_checks = kind == 0 || kind == 11;
+            register.replace_checks = kind == 0;
             if kind == 1 || kind == 11 {
                 (register.service, register.checks[0].service_id) = (None, String::new());
             }

@@ -139,11 +139,7 @@ async fn register_host_check(request: &Request, agent: Agent, mut check: Check) 
             (check.status, check.output) = (old.status, old.output.clone());
         }
         let local_host = host::local_host(request, &agent, records);
-        let registration = Register {
-            // Without an instance, this makes the check cover all addresses.
-            replace_checks: is_forwarded,
-            ..on_node(&agent.node, origin.clone(), vec![check.clone()])
-        };
+        let registration = on_node(&agent.node, origin.clone(), vec![check.clone()]);
         match register(request, registration, local_host).await {
             // A user may have a permission only for the node of its instances.
             Err(Error::Replica(error)) if error.code() == Code::PermissionDenied && is_elsewhere => {}

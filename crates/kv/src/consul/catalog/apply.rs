@@ -151,7 +151,6 @@ impl Draft<'_> {
         let is_from_host = extension.knows_hosts && !register.origin.is_empty();
         let is_hosts_node =
             extension.knows_hosts && (!is_from_host || register.origin.eq_ignore_ascii_case(&node));
-        let is_whole_host = register.replace_checks && register.service.is_none();
         if let Some(service) = register.service {
             check_limit(service.tags.len(), MAX_TAGS, "tags")?;
             if is_from_host && extension.may_move {
@@ -197,7 +196,7 @@ impl Draft<'_> {
             let covers_host =
                 is_hosts_node && check.id == NODE_MAINTENANCE && check.definition.kind() == Kind::Maintenance;
             if extension.knows_host_checks && is_from_host && is_hosts_node && check.is_of_host() {
-                self.cover_host(&register.origin, is_whole_host)?;
+                self.cover_host(&register.origin, extension.is_single_host)?;
             }
             self.put_check(&node, check, covers_host)?;
         }

@@ -33,6 +33,10 @@ pub struct Extension {
     #[doc(hidden)]
     #[prost(bool, tag = "7")]
     pub knows_host_checks: bool,
+    /// Whether the origin is known not to be a load balancer, so that its checks may cover instances at all addresses.
+    #[doc(hidden)]
+    #[prost(bool, tag = "8")]
+    pub is_single_host: bool,
 }
 
 /// A change of the catalog. It makes at most one revision.
@@ -70,8 +74,7 @@ pub struct Register {
     /// Checks of the node or of any instance on it. A monitored one that exists keeps its status.
     #[prost(message, repeated, tag = "6")]
     pub checks: Vec<Check>,
-    /// Whether the instance loses its other checks. From feature level 7, without an instance: whether the checks of
-    /// the origin's own node cover its instances at all addresses, because it is known to be a single host.
+    /// Whether the instance loses its other checks.
     #[prost(bool, tag = "7")]
     pub replace_checks: bool,
     /// The memory that the proposer could give to all monitored checks, if it became the leader.

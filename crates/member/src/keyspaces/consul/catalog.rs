@@ -118,7 +118,9 @@ impl Consul {
         caller: &Caller,
         command: Command,
     ) -> Result<Result<(), Rejection>, Error> {
-        self.change(caller, command, true).await
+        let mut wanted = Extension::default();
+        (wanted.may_move, wanted.is_single_host) = (true, true);
+        self.change(caller, command, wanted).await
     }
 
     /// Registers for a client whose address may be a load balancer's. Another instance with the same ID is then
@@ -162,7 +164,9 @@ impl Consul {
                 may_move = !checks::passes(self, probe).await;
             }
         }
-        self.change(caller, Command::Register(register.into()), may_move)
+        let mut wanted = Extension::default();
+        wanted.may_move = may_move;
+        self.change(caller, Command::Register(register.into()), wanted)
             .await
     }
 
@@ -170,11 +174,11 @@ impl Consul {
         &self,
         caller: &Caller,
         command: Command,
-        may_move: bool,
+        wanted: Extension,
     ) -> Result<Result<(), Rejection>, Error> {
         let mut audit = audit::change(self, caller, &command);
         let result = self
-            .propose_change(caller, command, may_move)
+            .propose_change(caller, command, wanted)
             .await
             .map(|(outcome, revision)| {
                 audit.note(|line| (line.succeeded, line.revision) = (Some(outcome.is_ok()), Some(revision)));
@@ -183,11 +187,12 @@ impl Consul {
         audit.end(result)
     }
 
+    /// The entry gets those of the `wanted` rules that all members know.
     async fn propose_change(
         &self,
         caller: &Caller,
         mut command: Command,
-        may_move: bool,
+        wanted: Extension,
     ) -> Result<(Result<(), Rejection>, i64), Error> {
         let permit = self.gate.admit(caller).await?;
         let is_grpc = |check: &Check| check.definition.probe.as_ref().is_some_and(Probe::is_grpc);
@@ -213,7 +218,8 @@ impl Consul {
         match &mut command {
             Command::Register(register) => {
                 extension.knows_hosts = self.knows_hosts();
-                extension.may_move = extension.knows_hosts && may_move;
+                extension.may_move = extension.knows_hosts && wanted.may_move;
+                extension.is_single_host = extension.knows_host_checks && wanted.is_single_host;
                 register.max_monitored_bytes = self.max_monitored_bytes() as u64;
                 // A leader of an earlier version would not apply the minimum.
                 if register.origin.is_empty() && !self.knows_hosts() {
