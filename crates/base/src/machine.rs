@@ -54,6 +54,30 @@ impl LogRetention {
 ///
 /// The methods are called one at a time, but not always on the same thread. They may block: elections,
 /// heartbeats and replication do not wait for them.
+///
+/// **If the state fits in memory, you do not need this trait.** Implement the three methods of `quorate::State`, and
+/// wrap it in `quorate::Checkpointed`.
+///
+/// # Which methods to implement
+///
+/// A machine with its own storage needs these six:
+///
+/// | Purpose | Methods |
+/// | --- | --- |
+/// | Apply the log's entries | [`apply`](Self::apply), [`skip`](Self::skip) |
+/// | Say how far it has come | [`applied`](Self::applied), [`durable`](Self::durable) |
+/// | Copy the state to another member | [`snapshot`](Self::snapshot), [`restore`](Self::restore) |
+///
+/// The others have defaults:
+///
+/// | Purpose | Methods |
+/// | --- | --- |
+/// | Write to disk in the background; most machines do | [`job`](Self::job), [`needs_polling`](Self::needs_polling), [`hurry_after`](Self::hurry_after), [`backlog`](Self::backlog) |
+/// | Report an error of the storage | [`failure`](Self::failure) |
+/// | Survive a full disk | [`waits_for_room`](Self::waits_for_room), [`log_is_out_of_room`](Self::log_is_out_of_room) |
+/// | Detect and repair damage | [`state_hash`](Self::state_hash), [`digest`](Self::digest), [`rebuild`](Self::rebuild), [`keep_damaged`](Self::keep_damaged), [`repaired`](Self::repaired) |
+/// | Avoid work and waiting | [`apply_without_output`](Self::apply_without_output), [`batch_applied`](Self::batch_applied), [`conflict_key`](Self::conflict_key) |
+/// | Support upgrades and backups | [`level`](Self::level), [`log_retention`](Self::log_retention) |
 pub trait StateMachine: Send + 'static {
     /// The answer to one command.
     type Output: Send + 'static;

@@ -1,9 +1,17 @@
 //! Replicate a state machine with Raft.
 //!
-//! Implement your service's data as a [`State`], start a node on every machine with [`Builder`], and
-//! [`propose`](Handle::propose) commands to any of them. All nodes apply them in the same order. A command is
-//! answered only when it can no longer be lost. This crate adds threads, sockets, a real disk and a real
-//! clock to `quorate-node`, which has the rules of the algorithm. The guide is in `docs/library/`.
+//! Start a node on every machine, and propose commands to any of them. All nodes apply the commands in the same
+//! order, and a command is answered only when it can no longer be lost. The guide is in `docs/library/`.
+//!
+//! # A first program
+//!
+//! It needs five of this crate's items:
+//!
+//! 1. Implement [`State`] for your data: how to apply a command, and how to save and load the whole state.
+//! 2. Wrap it in [`Checkpointed`], which makes it durable.
+//! 3. Start a node with [`Builder`].
+//! 4. Use its [`Handle`] to [`propose`](Handle::propose) commands and to [`read`](Handle::read) the state.
+//! 5. Await [`Running`], which completes when the node has stopped.
 //!
 //! ```
 //! use quorate::{Builder, Checkpointed, LogId, NodeId, State};
@@ -43,26 +51,53 @@
 //! # }
 //! ```
 //!
-//! | what | where |
-//! | --- | --- |
-//! | a state in memory, saved to disk | [`State`], [`Checkpointed`] |
-//! | typed commands, with the `serde` feature | `typed` |
-//! | a state machine with its own storage | [`StateMachine`], [`Disk`] |
-//! | your own connections | [`Transport`] |
-//! | starting a node | [`Builder`], or [`Config`] and [`start`]; [`join`] a running cluster |
-//! | proposing, reading, handing leadership over, stopping | [`Handle`] |
-//! | errors that distinguish "not done" from "unknown" | [`ProposeError`], [`ChangeError`] |
-//! | thousands of groups in one process | [`Builder::start_groups`], [`Groups`] |
-//! | executing exactly once | [`Session`], [`Sessions`], [`SessionTable`] |
-//! | following committed entries | [`Handle::committed_entries`] |
-//! | a new cluster that begins with a backup | [`backup`], [`found`] |
-//! | who belongs to the cluster | [`Handle::change_membership`], [`Membership`] |
-//! | two or four voters that survive the loss of half | [`Handle::add_witness`], [`WitnessStore`] |
-//! | who leads, and what is connected | [`Handle::subscribe`], [`Status`] |
-//! | why the leader changed; the log and the followers in detail | [`Handle::events`]; [`Handle::raft_state`] |
-//! | metrics | [`Handle::metrics`], [`Handle::prometheus`] |
-//! | why a node has ended | [`Running`], [`Fatal`] |
+//! # The other items, by task
 //!
+//! Each row names the items to start from. Their documentation leads to their arguments, results and errors.
+//!
+//! ## Running a cluster
+//!
+//! | Task | Items |
+//! | --- | --- |
+//! | Configure and start a node | [`Config`], [`start`], [`StartError`] |
+//! | Tell "not executed" from "outcome unknown" | [`ProposeError`], [`ReadError`], [`Reason`] |
+//! | Execute each command exactly once | [`Session`], [`Sessions`], [`SessionTable`] |
+//! | Use typed commands | The module `typed`, with the feature `serde` |
+//! | Add, replace and remove members | [`Handle::change_membership`], [`MemberChange`], [`Membership`], [`join`] |
+//! | Encrypt the connections | The module `tls`, with the feature `tls` |
+//! | Let two or four voters survive the loss of half | [`Handle::add_witness`], [`WitnessStore`] |
+//! | Finish a rolling upgrade | [`Handle::finalize_upgrade`], [`Upgrade`] |
+//!
+//! ## Observing it
+//!
+//! | Task | Items |
+//! | --- | --- |
+//! | See who leads and what is connected | [`Handle::subscribe`], [`Status`] |
+//! | Learn why the leader has changed | [`Handle::events`], [`Event`], [`Handle::raft_state`] |
+//! | Export metrics | [`Handle::prometheus`], [`Metrics`] |
+//! | Follow or read the log | [`Handle::committed_entries`], [`LogReader`] |
+//! | Learn why a node has stopped | [`Fatal`], [`Remedy`] |
+//!
+//! ## Recovering from failures
+//!
+//! | Task | Items |
+//! | --- | --- |
+//! | Rebuild a damaged state from a peer | [`Damage`], [`Handle::compare_states`], [`RepairStatus`] |
+//! | Bring back a member that has lost its data | [`rejoin`] |
+//! | Continue after a majority is lost | [`recover`], [`salvage`] |
+//! | Bootstrap a cluster from a backup | [`backup`], [`found`] |
+//!
+//! ## Scaling and replacing parts
+//!
+//! | Task | Items |
+//! | --- | --- |
+//! | Run thousands of groups in one process | [`Builder::start_groups`], [`Groups`] |
+//! | Keep the state in your own storage | [`StateMachine`], [`Disk`] |
+//! | Use your own connections | [`Transport`] |
+//!
+//! # Threads
+//!
+//! This crate adds threads, sockets, a disk and a clock to `quorate-node`, which has the rules of the algorithm.
 //! The *driver* of a node orders its inputs and steps it. It runs on an [`Executor`], whose threads also apply
 //! commands, so neither a slow state machine nor a busy runtime of the application delays Raft. The *disk
 //! thread* writes the log, with one sync for all waiting writes, and the *flusher* runs the state machine's
