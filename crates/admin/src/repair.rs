@@ -72,6 +72,17 @@ impl RepairKind {
         }
     }
 
+    /// What a member has to do for such a repair.
+    #[doc(hidden)]
+    pub fn task(self) -> &'static str {
+        match self {
+            RepairKind::Store => "repair its store",
+            RepairKind::Log => "repair its log",
+            RepairKind::Identity => "rejoin with a new ID",
+            RepairKind::Other => "repair its data",
+        }
+    }
+
     /// The kind as in JSON.
     pub fn as_str(self) -> &'static str {
         match self {

@@ -23,14 +23,14 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
     for (member, (report, needs_space)) in known {
         let (name, detail) = (&member.name, report.detail.as_deref().unwrap_or("in progress"));
         for repair in report.repairs.iter().filter(|repair| repair.finished.is_none()) {
-            let (kind, cause) = (repair.kind.as_str(), first_sentence(&repair.cause));
+            let (task, cause) = (repair.kind.task(), first_sentence(&repair.cause));
             if needs_space == Some(true) && repair.kind != RepairKind::Log {
-                let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
+                let message = format!("{name} cannot {task}: {detail}. Cause: {cause}.");
                 let fix = "Enlarge the file system of `--data-dir`, or free space on it: a repair needs twice the \
                            store's size. It then continues by itself.";
                 check.advise(Critical, message, fix, [on(name, FreeSpace)]);
             } else if report.state == RepairState::Blocked {
-                let message = format!("{name} cannot repair its {kind}: {detail}. Cause: {cause}.");
+                let message = format!("{name} cannot {task}: {detail}. Cause: {cause}.");
                 let fix = "Stop the damaged members and move their data aside. Then run `quorate recover` on a \
                            member with an intact store, or restore a backup.";
                 check.advise(
@@ -58,9 +58,9 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
         }
         let last = report.repairs.last().filter(|last| last.finished.is_some());
         if let Some(last) = last.filter(|_| report.recent > 0) {
-            let (count, kind) = (counted(report.recent, "repair"), last.kind.as_str());
+            let (count, done) = (counted(report.recent, "repair"), last.kind.phrases().1);
             let message = format!(
-                "{name} needed {count} in the last 24 hours, most recently of its {kind}: {}.",
+                "{name} needed {count} in the last 24 hours. Most recently, it {done}: {}.",
                 first_sentence(&last.cause)
             );
             if report.recent >= REPEATED {
@@ -142,7 +142,18 @@ pub(super) mod tests {
         repair(&mut scene, RepairState::Waiting, 1);
         report(&mut scene).repairs[0].kind = RepairKind::Identity;
         scene.vitals.repair_needs_space = Some(true);
-        assert_eq!(scene.worst("repairs").severity, Critical);
+        let finding = scene.worst("repairs");
+        assert_eq!(finding.severity, Critical);
+        assert!(finding.message.starts_with("n1 cannot rejoin with a new ID"));
+
+        repair(&mut scene, RepairState::Healthy, 1);
+        report(&mut scene).repairs[0].kind = RepairKind::Identity;
+        assert!(
+            scene
+                .worst("repairs")
+                .message
+                .contains("it rejoined with a new ID")
+        );
     }
 
     #[test]

@@ -62,14 +62,14 @@ fn histories(members: &[MemberRepairs]) -> String {
 fn sentence(member: &MemberRepairs) -> Option<String> {
     let (name, detail) = (&member.name, member.detail.as_deref().unwrap_or_default());
     let open = member.repairs.iter().rfind(|repair| repair.finished.is_none());
-    let kind = open.map_or("store", |repair| repair.kind.as_str());
+    let task = open.map_or("repair its store", |repair| repair.kind.task());
     Some(match member.state {
         RepairState::Healthy => {
             let last = member.repairs.last().filter(|_| member.recent > 0)?;
             format!("{name} {} at {}", last.kind.phrases().1, time(last.finished?))
         }
         RepairState::Damaged => format!("{name} is DAMAGED, and no repair is possible: {detail}"),
-        RepairState::Blocked => format!("{name} CANNOT repair its {kind}: {detail}"),
+        RepairState::Blocked => format!("{name} CANNOT {task}: {detail}"),
         _ => format!(
             "{name} is {}: {detail}",
             open.map_or("repairing its store", |repair| repair.kind.phrases().0)
