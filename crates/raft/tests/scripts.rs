@@ -5,6 +5,9 @@
 //! `UPDATE_GOLDENFILES=1 cargo test -p quorate-raft --test all scripts` writes the output anew; read the
 //! difference before keeping it. "→" is a message that arrives, "✗" one that is lost, "[2]" its term, "5@2"
 //! the entry 5 of term 2.
+//!
+//! `QUORATE_SCRIPT=election` runs only that script, and prints what happens. The pictures of
+//! docs/learn-raft.md are drawn from that output.
 
 use std::error::Error;
 
@@ -26,6 +29,9 @@ enum Command {
         /// The last so many are learners.
         #[arg(key, optional)]
         learners: u64,
+        /// The limit on the entries of one Append, in bytes. A proposal has ten.
+        #[arg(key, optional)]
+        append_bytes: Option<u64>,
     },
     /// Nodes whose logs have entries of these terms: logs "1 1 2" "1".
     Logs(#[arg(optional)] Vec<String>),
@@ -75,24 +81,31 @@ enum Command {
     Members,
     /// The log is compacted up to an index.
     Compact(u64, u64),
-    /// Where everybody stands.
-    Status,
+    /// Where everybody stands. With a caption, it becomes a panel of the script's picture.
+    Status(#[arg(optional)] Option<String>),
 }
 
 #[derive(Default)]
 struct Script {
     cluster: Cluster,
+    print: bool,
 }
 
 impl Script {
     fn do_it(&mut self, command: &Command) -> Result<(), Box<dyn Error>> {
         let cluster = &mut self.cluster;
         match command {
-            Command::Cluster { size, learners } => {
+            Command::Cluster {
+                size,
+                learners,
+                append_bytes,
+            } => {
                 let mut config = Membership::of((1..=size - learners).map(n));
                 let learners = size - learners + 1..=*size;
                 config.learners = learners.map(|id| (n(id), Promote::Never)).collect();
-                *cluster = Cluster::of(config, Limits::default());
+                let mut limits = Limits::default();
+                limits.max_append_bytes = append_bytes.unwrap_or(limits.max_append_bytes);
+                *cluster = Cluster::of(config, limits);
             }
             Command::Logs(logs) => {
                 let logs = logs
@@ -189,7 +202,7 @@ impl Script {
                 cluster.settle(n(*id));
             }
             Command::Compact(id, index) => cluster.compact(n(*id), Index(*index)),
-            Command::Status => {
+            Command::Status(_caption) => {
                 for id in cluster.ids() {
                     let line = status(cluster, id);
                     cluster.show(line);
@@ -311,9 +324,13 @@ impl goldenscript::Runner for Script {
         // A new cluster has its first words to say unheard.
         let lines = self.cluster.trace.take().unwrap_or_default();
         let shown = lines.iter().map(|line| format!("  {line}\n"));
-        Ok(std::iter::once(format!("> {}\n", line.words))
+        let output: String = std::iter::once(format!("> {}\n", line.words))
             .chain(shown)
-            .collect())
+            .collect();
+        if self.print {
+            print!("{output}");
+        }
+        Ok(output)
     }
 }
 
@@ -325,8 +342,17 @@ fn every_script_goes_as_written() {
         .collect();
     paths.sort();
     assert!(paths.len() >= 20, "only {} scripts", paths.len());
+    let only = std::env::var("QUORATE_SCRIPT").ok();
+    if let Some(name) = &only {
+        paths.retain(|path| path.ends_with(name));
+        assert!(!paths.is_empty(), "tests/scripts has no script called {name}");
+    }
     for path in paths {
         println!("{}", path.display());
-        goldenscript::run(&mut Script::default(), &path).expect("a readable script");
+        let mut script = Script {
+            print: only.is_some(),
+            ..Script::default()
+        };
+        goldenscript::run(&mut script, &path).expect("a readable script");
     }
 }
