@@ -20,6 +20,8 @@ DEBIAN_PACKAGES = {
 
 # A copy, because Cargo continues to work in `target/debug` while the checks run.
 QUORATE = "target/ci/quorate"
+# Cargo's list of the test programs, so that a check can run one without waiting for Cargo's lock.
+TEST_BUILD = "target/ci/test-build.json"
 CLIENT = "target/interop/debug/quorate-interop"
 # The etcd whose answers are right. The one on the path is Debian's, which is older.
 RELEASE = "v3.7.4"
@@ -69,7 +71,7 @@ PREPARATION = [
     Step("build/server", f"cargo build --locked --features as-tested\ncp -f target/debug/quorate {QUORATE}", Lane.CARGO),
     Step("build/client", "cargo build --locked --manifest-path checks/protocols/etcd/Cargo.toml --target-dir target/interop", programs=PROTOC),
     Step("build/compare", "cargo build --locked --workspace --features as-tested --bin quorate-compare", Lane.CARGO),
-    Step("build/tests", "cargo test --locked --workspace --no-run", Lane.CARGO),
+    Step("build/tests", f"cargo test --locked --workspace --no-run --message-format json-render-diagnostics >{TEST_BUILD}", Lane.CARGO),
 ]
 
 LINTS = [
@@ -125,7 +127,7 @@ PROTOCOLS = [
     check("zookeeper/undo", f"checks.protocols.zookeeper undo {QUORATE}", "zookeeper/compare"),
     check("zookeeper/migration", f"checks.protocols.zookeeper migration {QUORATE}", "zookeeper/compare"),
     Step("console", f"checks/protocols/console/run {QUORATE}", Lane.EXCLUSIVE, "build/server install/console", "chromium"),
-    check("manual/examples", f"checks.processes.manual {QUORATE}", "build/client", "etcdctl go age"),
+    check("manual/examples", f"checks.processes.manual {QUORATE} --test-build {TEST_BUILD}", "build/client build/tests", "etcdctl go age"),
     Step("manual/site", 'docs/build --mdbook "$PWD"/target/mdbook/bin/mdbook', needs="install/mdbook"),
 ]
 

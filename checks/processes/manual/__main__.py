@@ -2,6 +2,7 @@
 
 The code blocks must equal the marked parts of the example programs, and the output that the pages show must equal
 what the programs and commands print. Go, Cargo, protoc and the Python package etcd3 are required.
+The pictures of docs/learn-raft.md must equal those that are drawn from the output of its commands.
 """
 
 import argparse
@@ -16,6 +17,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
+from checks.processes.manual import raft
 from checks.support.harness import ROOT, Cluster, Failed, Report, missing_program, skip
 
 CONCEPTS = ROOT / "docs/concepts.md"
@@ -94,10 +96,11 @@ def check_program(quorate: str, language: str) -> None:
 
 
 def main() -> int:
-    names = ["commands", *PROGRAMS]
+    names = ["commands", *PROGRAMS, "raft"]
     parser = argparse.ArgumentParser(prog="python3 -m checks.processes.manual", description=__doc__)
     parser.add_argument("quorate", type=Path, help="the quorate binary")
     parser.add_argument("--only", nargs="+", choices=names, default=names, help="the examples to run")
+    parser.add_argument("--test-build", type=Path, help="the JSON messages of `cargo test --no-run`, to reuse its Raft tests")
     options = parser.parse_args()
     quorate = str(options.quorate.resolve())
     if "go" in options.only and (reason := missing_program("go")):
@@ -108,6 +111,8 @@ def main() -> int:
         with report.attempt(name):
             if name in PROGRAMS:
                 check_program(quorate, name)
+            elif name == "raft":
+                raft.check(options.test_build)
             else:
                 check_commands(quorate)
     return report.finish()
