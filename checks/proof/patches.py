@@ -29,7 +29,7 @@ class Patch:
                 Path(scratch, name).parent.mkdir(parents=True, exist_ok=True)
                 shutil.copy(ROOT / name, Path(scratch, name))
             if subprocess.run(["git", "apply", self.path], cwd=scratch).returncode != 0:
-                raise Failed(f"{self.path} no longer applies; docs/internals/bugs.md shows how to update it")
+                raise Failed(f"{self.path} no longer applies; checks/proof/README.md shows how to update it")
             return {name: Path(scratch, name).read_bytes() for name in self.files}
 
 

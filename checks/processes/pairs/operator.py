@@ -51,7 +51,7 @@ def rejoin(cluster: Deployment, member: Member, moves_data: bool = False) -> Non
 
 
 def recover(cluster: Deployment, source: Member) -> str | None:
-    """The procedure of docs/operations/repair.md for continuing from one member's data. Returns the command's refusal, if any."""
+    """The procedure of docs/operations/recovery.md for continuing from one member's data. Returns the command's refusal, if any."""
     cluster.stop(cluster.members)
     command = ["recover", "--data-dir", str(source.data), "--keep-members", "--bump-revision", "1000000000", "--mark-compacted"]
     result = execute(cluster.run.quorate, *command, "--dry-run")
@@ -168,7 +168,7 @@ class Operator:
         self.cluster.start(self.cluster.members)
 
     def recover_from_intact(self, doctor: str) -> None:
-        """Follows "If no majority agrees" in docs/operations/repair.md, and trusts a member that `doctor` does not call damaged."""
+        """Follows "If no majority agrees" in docs/operations/recovery.md, and trusts a member that `doctor` does not call damaged."""
         cluster = self.cluster
         source = min(cluster.voters, key=lambda member: f"{member.name} cannot repair" in doctor)
         cluster.stop(cluster.members)

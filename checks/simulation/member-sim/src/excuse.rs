@@ -1,7 +1,7 @@
 //! The situations in which no implementation could meet a rule. A check that relies on one records its proof, and a
 //! campaign limits how many cases may do so.
 
-/// Why a rule was not applied. `docs/internals/verification.md` has the argument for each.
+/// Why a rule was not applied. `checks/simulation/README.md` has the argument for each.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Excuse {
     /// The other fault of the pair has left nothing to strike, or made the operation impossible.
