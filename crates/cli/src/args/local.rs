@@ -85,8 +85,8 @@ Examples:
 Turns the data directory of a surviving member into a new single-member cluster. Stop the server first. \
 The command shows what the directory contains and asks you to confirm with the cluster ID.
 
-Writes that are missing from this member's log are lost permanently, even if they were acknowledged. The \
-other members must be added again with empty data directories.
+Writes that are missing from this member's log are lost permanently, even if they were acknowledged. Without \
+--keep-members, the other members must be added again with empty data directories.
 
 If clients watch keys or cache revisions, as Kubernetes does, use --bump-revision and --mark-compacted. \
 Otherwise the new cluster reuses the revisions of lost writes, and those clients miss changes without an error.")]
