@@ -40,7 +40,7 @@ pub struct Reads {
     pub(crate) output: Vec<u8>,
     pub(crate) watches: Vec<(Bytes, Kinds)>,
     /// The first request, if it exceeded the limit. Its watches are in `watches`.
-    pub(crate) long: Option<LongRead>,
+    pub(crate) long: Option<Box<LongRead>>,
 }
 
 /// A read that takes too long or too much memory to be done between two entries.
@@ -227,13 +227,13 @@ impl Reads {
                 Err(_) => {
                     reader.find_watches(&read, &mut self.watches)?;
                     let (client, zxid) = (self.client.clone(), self.zxid);
-                    self.long = Some(LongRead {
+                    self.long = Some(Box::new(LongRead {
                         client,
                         xid,
                         read,
                         zxid,
                         is_denied: Arc::default(),
-                    });
+                    }));
                     break;
                 }
             }

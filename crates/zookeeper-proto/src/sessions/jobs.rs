@@ -139,7 +139,7 @@ impl Sessions {
         for (path, kinds) in watches {
             self.add_watch(id, &path, kinds, now);
         }
-        long
+        long.map(|long| *long)
     }
 
     /// Ends a [`Job::Read`] with the reply of its long read.
