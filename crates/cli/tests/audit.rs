@@ -25,6 +25,14 @@ fn put(server: &Server, key: &str) {
     quorate_ok(&["put", key, "v", "--endpoints", &server.url()]);
 }
 
+async fn put_long_key(server: &Server, length: usize) {
+    let put = PutRequest {
+        key: "k".repeat(length).into(),
+        ..PutRequest::default()
+    };
+    server.kv().await.put(put).await.expect("written");
+}
+
 fn lines(log: &Path) -> Vec<Value> {
     let text = fs::read_to_string(log).unwrap_or_default();
     // The last one may be incomplete at this moment.
@@ -146,7 +154,13 @@ async fn a_full_disk_drops_lines_and_counts_them() {
     };
     let log = disk.0.join("audit.log");
     let server = start(dir.path(), &log).await;
-    let writes = overflow(&server).await + 1;
+    let mut writes = overflow(&server).await;
+    // Smaller lines take the space that is left, and then all that puts may have.
+    for length in [1000; 100].into_iter().chain([1; 20]) {
+        put_long_key(&server, length).await;
+        writes += 1;
+    }
+    writes += 1;
     quorate_ok(&["role", "add", "late", "--endpoints", &server.url()]);
     says(
         &doctor(&server),
@@ -190,12 +204,7 @@ async fn a_reader_that_stops_delays_neither_writes_nor_the_shutdown() {
     assert_eq!(seen, writes);
 
     for _ in 0..100 {
-        let key = "k".repeat(1000).into();
-        let put = PutRequest {
-            key,
-            ..PutRequest::default()
-        };
-        server.kv().await.put(put).await.expect("written");
+        put_long_key(&server, 1000).await;
     }
     server.terminate();
     assert!(server.wait_for_end().await.success());
