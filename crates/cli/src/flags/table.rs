@@ -421,6 +421,8 @@ mod tests {
                 "backup-retention",
                 "backup-key-file",
                 "backup-unencrypted",
+                "audit-log",
+                "audit-log-reads",
                 "refuse-empty-start",
                 "auto-rejoin",
                 "auto-rejoin-limit",
