@@ -169,9 +169,13 @@ fn diagnosis_of(evidence: &Evidence) -> Diagnosis {
     examination.advice.iter().for_each(assert_describes_remedies);
     let diagnosis = Diagnosis::from(examination);
     let findings = &diagnosis.findings;
-    assert!(CHECKS.iter().all(
-        |(name, _)| ["witness", "services"].contains(name) || findings.iter().any(|it| it.check == *name)
-    ));
+    // A feature that is not in use has no finding.
+    let has_audit_log = evidence.vitals.values().any(|it| it.audit.is_some());
+    let may_be_absent = |name| ["witness", "services"].contains(&name) || name == "audit" && !has_audit_log;
+    for (name, _) in CHECKS {
+        let is_found = findings.iter().any(|it| it.check == *name);
+        assert!(is_found || may_be_absent(*name), "{name}");
+    }
     assert!(findings.iter().all(|it| it.fix.is_none() == (it.severity == Ok)));
     assert!(findings.iter().all(|it| it.severity <= diagnosis.severity));
     diagnosis
