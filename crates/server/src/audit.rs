@@ -207,7 +207,7 @@ impl Output {
         let written = all.len() - lines.len();
         let whole = end_of_last_line(&all[..written]).unwrap_or(0);
         let (_, unsynced) = self.unsynced.get_or_insert_with(|| (Instant::now(), 0));
-        *unsynced += all[..whole].iter().filter(|byte| **byte == b'\n').count() as u64;
+        *unsynced += memchr::memchr_iter(b'\n', &all[..whole]).count() as u64;
         let length = || {
             self.file
                 .metadata()

@@ -117,13 +117,9 @@ impl Details {
             put_text(&mut out, "user", user.as_bytes());
         }
         if let Some(address) = address {
-            put_raw(
-                &mut out,
-                "address",
-                format_args!("\"{}\"", address.to_canonical()),
-            );
+            put_address(&mut out, address);
         }
-        put_text(&mut out, "protocol", operation.protocol.name().as_bytes());
+        put_word(&mut out, "protocol", operation.protocol.name());
         put_text(&mut out, "operation", operation.name.as_bytes());
         self.put_keys(
             &mut out,
@@ -134,7 +130,7 @@ impl Details {
             },
         );
         out.extend(&self.fields);
-        put_text(&mut out, "result", outcome.name().as_bytes());
+        put_word(&mut out, "result", outcome.name());
         if let Some(error) = error {
             put_text(&mut out, "error", error.as_bytes());
         }
@@ -142,7 +138,8 @@ impl Details {
             put_raw(&mut out, "succeeded", succeeded);
         }
         if let Some(revision) = self.revision {
-            put_raw(&mut out, "revision", revision);
+            put_name(&mut out, "revision", "");
+            out.extend_from_slice(itoa::Buffer::new().format(revision).as_bytes());
         }
         out.extend(b"}\n");
         out
@@ -204,10 +201,33 @@ fn begin_line(member: &str) -> Vec<u8> {
     out
 }
 
+// Inlined, so that the lengths are constants.
+#[inline(always)]
 fn put_name(out: &mut Vec<u8>, name: &str, suffix: &str) {
-    for part in [",\"", name, suffix, "\":"] {
-        out.extend(part.as_bytes());
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(suffix.as_bytes());
+    out.extend_from_slice(b"\":");
+}
+
+/// Adds a constant that needs no escape sequences.
+#[inline(always)]
+fn put_word(out: &mut Vec<u8>, name: &str, word: &'static str) {
+    put_name(out, name, "");
+    put_plain(out, word.as_bytes());
+}
+
+fn put_address(out: &mut Vec<u8>, address: IpAddr) {
+    let IpAddr::V4(address) = address.to_canonical() else {
+        return put_raw(out, "address", format_args!("\"{address}\""));
+    };
+    // `Display` would add 2 % to the instructions of a put.
+    put_name(out, "address", "");
+    for (separator, octet) in b"\"...".iter().zip(address.octets()) {
+        out.push(*separator);
+        out.extend_from_slice(itoa::Buffer::new().format(octet).as_bytes());
     }
+    out.push(b'"');
 }
 
 fn put_raw(out: &mut Vec<u8>, name: &str, json: impl std::fmt::Display) {
@@ -217,7 +237,10 @@ fn put_raw(out: &mut Vec<u8>, name: &str, json: impl std::fmt::Display) {
 
 /// Adds `NAME`, or `NAME_base64` if the text is not UTF-8. If it is cut, `NAME_bytes` has its whole length.
 fn put_text(out: &mut Vec<u8>, name: &str, text: &[u8]) {
-    if let Ok(text) = str::from_utf8(text) {
+    if text.len() <= MAX_TEXT_BYTES && is_plain(text) {
+        put_name(out, name, "");
+        put_plain(out, text);
+    } else if let Ok(text) = str::from_utf8(text) {
         put_name(out, name, "");
         put_string(out, &text[..text.floor_char_boundary(MAX_TEXT_BYTES)]);
     } else {
@@ -231,6 +254,19 @@ fn put_text(out: &mut Vec<u8>, name: &str, text: &[u8]) {
         put_name(out, name, "_bytes");
         out.extend(text.len().to_string().as_bytes());
     }
+}
+
+/// Whether no byte needs an escape sequence. Without an early exit, the compiler checks many bytes at once.
+fn is_plain(text: &[u8]) -> bool {
+    text.iter().fold(true, |is_plain, byte| {
+        is_plain & (b' '..=b'~').contains(byte) & (*byte != b'"') & (*byte != b'\\')
+    })
+}
+
+fn put_plain(out: &mut Vec<u8>, text: &[u8]) {
+    out.push(b'"');
+    out.extend_from_slice(text);
+    out.push(b'"');
 }
 
 fn put_string(out: &mut Vec<u8>, text: &str) {
@@ -279,6 +315,29 @@ mod tests {
     }
 
     #[test]
+    fn one_special_byte_in_plain_text_is_escaped() {
+        for byte in 0..0x80 {
+            let text = format!("{}{}.", "plain ".repeat(8), char::from(byte));
+            let mut details = Details::default();
+            details.text("role", &text);
+            assert_eq!(parsed(&details)["role"], text);
+        }
+    }
+
+    #[test]
+    fn addresses_have_their_usual_form() {
+        for (given, shown) in [
+            ("127.0.10.255", "127.0.10.255"),
+            ("::ffff:127.0.0.1", "127.0.0.1"),
+            ("::1", "::1"),
+        ] {
+            let mut out = Vec::new();
+            put_address(&mut out, given.parse().unwrap());
+            assert_eq!(out, format!(",\"address\":\"{shown}\"").as_bytes());
+        }
+    }
+
+    #[test]
     fn what_is_cut_is_counted() {
         let (mut details, key) = (Details::default(), Bytes::from(format!("a{}", "é".repeat(600))));
         (0..999).for_each(|_| details.key("compare", &key));
@@ -290,6 +349,14 @@ mod tests {
         assert_eq!(keys[0]["key_bytes"], 1201);
         assert!(keys.len() < 30);
         assert_eq!(line["omitted_keys"], 1000 - keys.len());
+
+        let mut details = Details::default();
+        details.text("role", &"a".repeat(1025));
+        let line = parsed(&details);
+        assert_eq!(
+            [&line["role"], &line["role_bytes"]],
+            [&json!("a".repeat(1024)), &json!(1025)]
+        );
     }
 
     #[test]
