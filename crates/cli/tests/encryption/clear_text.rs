@@ -1,0 +1,325 @@
+//! Once a backup is encrypted, no member writes clear text until an operator turns encryption off.
+
+use super::*;
+
+const REFUSAL: &str = "refusing to write the backup in clear text";
+
+#[tokio::test]
+async fn a_leader_without_the_key_writes_nothing_while_a_follower_has_it() {
+    // Only its archive and key file are used.
+    let it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    let mut cluster = Cluster::new("encryption", 3, &[&format!("--backup-to={}", it.archive)]);
+    cluster.servers[0].add_flag("--election-priority=high");
+    cluster.servers[1].add_flag("--election-priority=low");
+    cluster.servers.iter_mut().for_each(Server::start);
+    let leads = async |cluster: &Cluster, at| {
+        wait_for("the leader", async || {
+            (cluster.leader().await == at).then_some(())
+        })
+        .await;
+    };
+    leads(&cluster, 0).await;
+    wait_for("a backup", async || it.timelines("").pop()).await;
+
+    cluster.servers[1].kill();
+    cluster.servers[1].add_flag(&format!("--backup-key-file={key}"));
+    cluster.servers[1].start_and_serve().await;
+    let (url, port) = (cluster.servers[0].url(), cluster.servers[0].client_port);
+    let doctor = || {
+        let output = quorate(&["doctor", "-o", "json", "--endpoints", &url], None);
+        String::from_utf8_lossy(&output.stdout).into_owned()
+    };
+    wait_for("the refusal", async || doctor().contains(REFUSAL).then_some(())).await;
+    says(
+        &doctor(),
+        &[
+            "because n2 encrypts it",
+            "`--backup-key-file` differs: age1",
+            "not set on n1, n3",
+        ],
+    );
+    says(
+        &http_get(port, "/metrics").unwrap(),
+        &["quorate_backup_key_info{key=\"none\"} 1"],
+    );
+    says(
+        &http_get(cluster.servers[1].client_port, "/metrics").unwrap(),
+        &["quorate_backup_key_info{key=\"age1"],
+    );
+
+    // Stopping the member with the key does not turn encryption off.
+    let refuses_rounds = async |key: &str| {
+        crate::common::quorate_until_ok(&["put", key, SECRET, "--endpoints", &url]).await;
+        let failures = || {
+            let page = http_get(port, "/metrics")?;
+            let count = page
+                .lines()
+                .find_map(|it| it.strip_prefix("quorate_backup_failures_total "))?;
+            count.parse::<u64>().ok()
+        };
+        let before = failures().unwrap();
+        wait_for("three rounds", async || {
+            assert!(!files(&it.archive).iter().any(has_secret));
+            (failures()? >= before + 3).then_some(())
+        })
+        .await;
+    };
+    cluster.servers[1].kill();
+    refuses_rounds("while n2 is down").await;
+    cluster.servers[1].start_and_serve().await;
+    cluster.servers[2].kill();
+    cluster.servers[0].kill();
+    // A new leader asks before it writes. An empty location, such as an unmounted share, tells it nothing.
+    let unshared = it.dir.0.join("unshared");
+    cluster.servers[0].explain("damaged-backup");
+    cluster.servers[0].add_flag(&format!("--backup-to={}", unshared.display()));
+    cluster.servers[0].start_and_serve().await;
+    leads(&cluster, 0).await;
+    refuses_rounds("after a restart").await;
+    assert!(files(&unshared).is_empty());
+    cluster.servers[0].add_flag(&format!("--backup-to={}", it.archive));
+
+    // The entries were retained, so the backup continues without a gap.
+    for at in [0, 2] {
+        if cluster.servers[at].is_running() {
+            cluster.servers[at].kill();
+        }
+        cluster.servers[at].add_flag(&format!("--backup-key-file={key}"));
+        cluster.servers[at].start_and_serve().await;
+    }
+    wait_for("a healthy backup", async || {
+        doctor()
+            .contains("It is encrypted with the key age1")
+            .then_some(())
+    })
+    .await;
+    ends(&it.backup("status", &key, &[]), 0, &[]);
+    ends(
+        &it.backup("verify", &key, &["--at=3", "--allow-unencrypted"]),
+        0,
+        &[],
+    );
+    assert!(!files(&it.archive).iter().any(has_secret));
+}
+
+#[tokio::test]
+async fn encryption_outlasts_a_restore_and_ends_only_by_its_flag() {
+    let mut it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    it.restart(&key).await;
+    let encrypted = it.save(&key, 1).await;
+    it.server.kill();
+
+    // The restored cluster has neither the key nor the archive.
+    let mut restored = Setup::new(&[]);
+    let (name, data_dir) = (&restored.server.name, restored.server.data_dir.display());
+    let restore = [
+        format!("--name={name}"),
+        format!("--data-dir={data_dir}"),
+        format!("--initial-cluster={name}={}", restored.server.peer_url()),
+    ];
+    let restore = restore.each_ref().map(String::as_str);
+    quorate_ok(
+        &[
+            &["restore", "--from", &it.archive, "--backup-key-file", &key][..],
+            &restore,
+        ]
+        .concat(),
+    );
+    restored.restart("").await;
+    restored.wait_for_log(REFUSAL).await;
+    assert!(files(&restored.archive).is_empty());
+    restored.server.add_flag("--backup-unencrypted");
+    restored.restart("").await;
+    restored.save("", 1).await;
+
+    it.server.add_flag("--backup-unencrypted");
+    it.restart(&key).await;
+    let clear = it.save(&key, 2).await;
+    assert!(files(clear.join("changes")).iter().any(has_secret));
+    assert!(files(clear.join("snapshots")).iter().any(has_secret));
+    assert!(!files(&encrypted).iter().any(has_secret));
+    let status = it.backup("status", &key, &[]);
+    ends(&status, 0, &[]);
+    says(
+        &String::from_utf8_lossy(&status.stdout),
+        &["Changed the key of", "It is not encrypted."],
+    );
+    ends(&it.backup("verify", &key, &["--allow-unencrypted"]), 0, &[]);
+    ends(
+        &it.backup("verify", "", &["--backup", self::name(&clear)]),
+        0,
+        &[],
+    );
+}
+
+/// Waits until the leader has refused clear text for this reason.
+async fn wait_for_refusal(cluster: &Cluster, archive: &str, reason: &str) {
+    wait_for(reason, async || {
+        assert_eq!(files(archive), [] as [PathBuf; 0], "clear text was written");
+        let doctor = quorate(
+            &["doctor", "-o", "json", "--endpoints", &cluster.endpoints()],
+            None,
+        );
+        let text = String::from_utf8_lossy(&doctor.stdout);
+        text.contains(&format!("{REFUSAL}, because {reason}"))
+            .then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_single_member_remembers_encryption_without_its_key_and_its_archive() {
+    let mut it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    it.restart(&key).await;
+    it.save(&key, 1).await;
+    let record = files(&it.server.data_dir)
+        .into_iter()
+        .find(|it| name(it) == "backup-encrypted");
+    for is_damaged in [false, true] {
+        it.server.kill();
+        fs::remove_dir_all(&it.archive).unwrap();
+        if is_damaged {
+            fs::write(record.as_ref().unwrap(), b"\xff").unwrap();
+        }
+        let before = it.server.log_text().matches(REFUSAL).count();
+        it.restart("").await;
+        it.put();
+        wait_for("the refusal", async || {
+            assert!(files(&it.archive).is_empty(), "clear text was written");
+            (it.server.log_text().matches(REFUSAL).count() > before).then_some(())
+        })
+        .await;
+    }
+    for is_off in [true, false] {
+        it.server.add_flag(&format!("--backup-unencrypted={is_off}"));
+        it.restart("").await;
+        it.save("", 1).await;
+    }
+}
+
+#[tokio::test]
+async fn members_learn_of_encryption_and_forget_it_only_when_all_turn_it_off() {
+    // Only its archive and key file are used.
+    let it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    let mut cluster = Cluster::new("encryption", 3, &[&format!("--backup-to={}", it.archive)]);
+    cluster.servers[0].add_flag("--election-priority=high");
+    cluster.servers[1].add_flag("--election-priority=low");
+    cluster.servers[1].add_flag(&format!("--backup-key-file={key}"));
+    cluster.servers.iter_mut().for_each(Server::start);
+    let has_record = |server: &Server| {
+        files(&server.data_dir)
+            .iter()
+            .any(|it| name(it) == "backup-encrypted")
+    };
+    wait_for("the records", async || {
+        cluster.servers.iter().all(has_record).then_some(())
+    })
+    .await;
+
+    // No member has the key, and the location is new.
+    let mut new = Setup::new(&[]);
+    new.archive += "-new";
+    cluster.servers.iter_mut().for_each(Server::kill);
+    for server in &mut cluster.servers {
+        server.add_flag("--backup-key-file=");
+        server.add_flag(&format!("--backup-to={}", new.archive));
+        server.start();
+    }
+    wait_for_refusal(&cluster, &new.archive, "this member has recorded").await;
+
+    let restart = async |server: &mut Server, is_off: bool| {
+        server.kill();
+        server.add_flag(&format!("--backup-unencrypted={is_off}"));
+        server.start_and_serve().await;
+    };
+    // The flag on some members is not enough, and a member that has no record learns it again.
+    restart(&mut cluster.servers[0], true).await;
+    restart(&mut cluster.servers[2], true).await;
+    wait_for_refusal(&cluster, &new.archive, "n2 has recorded").await;
+    assert!(!has_record(&cluster.servers[0]));
+    restart(&mut cluster.servers[0], false).await;
+    wait_for("the record", async || {
+        has_record(&cluster.servers[0]).then_some(())
+    })
+    .await;
+
+    for is_off in [true, false] {
+        for server in &mut cluster.servers {
+            restart(server, is_off).await;
+        }
+    }
+    crate::common::quorate_until_ok(&["put", "key", SECRET, "--endpoints", &cluster.endpoints()]).await;
+    wait_for("clear text", async || {
+        files(&new.archive).iter().any(has_secret).then_some(())
+    })
+    .await;
+    assert!(!cluster.servers.iter().any(has_record));
+}
+
+#[tokio::test]
+async fn the_status_names_members_that_disagree_if_it_is_given_endpoints() {
+    // Only its archive and key file are used.
+    let it = Setup::new(&[]);
+    let key = it.key_file("key", &[]);
+    let flags = [
+        format!("--backup-to={}", it.archive),
+        format!("--backup-key-file={key}"),
+    ];
+    let mut cluster = Cluster::start("encryption", 3, &[&flags[0], &flags[1]]).await;
+    wait_for("a backup", async || it.timelines(&key).pop()).await;
+    let endpoints = format!("--endpoints={}", cluster.servers[0].url());
+    let status = |more: &[&str]| {
+        let output = it.backup("status", &key, more);
+        ends(&output, 0, &[]);
+        String::from_utf8(output.stdout).unwrap()
+    };
+    let text_with = async |part: &str| {
+        let text = wait_for(part, async || {
+            Some(status(&[&endpoints])).filter(|it| it.contains(part))
+        })
+        .await;
+        println!("{text}");
+        assert!(text.lines().all(|line| line.chars().count() <= 80), "{text}");
+        text
+    };
+    let json = || serde_json::from_str::<Value>(&status(&[&endpoints, "-o", "json"])).unwrap();
+    text_with("Every member uses that key.").await;
+    assert!(!status(&[]).contains("member") && !status(&["-o", "json"]).contains("member"));
+
+    cluster.servers[1].kill();
+    cluster.servers[1].add_flag("--backup-key-file=");
+    cluster.servers[1].start_and_serve().await;
+    cluster.servers[2].kill();
+    let text = text_with("disagree with the latest timeline: n2.").await;
+    says(&text, &["not checked: no response"]);
+    let expected = |key: &Value| {
+        serde_json::json!([
+            { "name": "n1", "key": key, "agrees": true },
+            { "name": "n2", "key": null, "agrees": false },
+            { "name": "n3", "key": null, "agrees": null },
+        ])
+    };
+    wait_for("the members in JSON", async || {
+        let all = json();
+        (all[0]["members"] == expected(&all[0]["key"])).then_some(())
+    })
+    .await;
+    let mut command = Command::new(QUORATE);
+    command
+        .env_remove("QUORATE_ENDPOINTS")
+        .env("ETCDCTL_ENDPOINTS", cluster.servers[0].url());
+    command.args(["backup", "status", "--from", &it.archive, &flags[1]]);
+    says(
+        &String::from_utf8_lossy(&command.output().unwrap().stdout),
+        &["MEMBER"],
+    );
+
+    cluster.servers[0].kill();
+    let text = text_with("The members' keys were not checked").await;
+    assert!(!text.contains("\\n"), "{text}");
+    assert!(json()[0]["membersError"].is_string());
+}
