@@ -146,7 +146,7 @@
 {{- end }}
 {{- /* The restore runs in the Jobs' image, whose data directory an older version cannot open. */}}
 {{- if and (include "quorate.isOlderImage" .) $restore .Release.IsInstall }}
-{{- fail (printf "a restore needs version %s" .Chart.AppVersion) }}
+{{- fail "a restore needs version 0.3.0 or later" }}
 {{- end }}
 
 {{- if and $etcd $deployed (not $deployed.migrate) }}
