@@ -187,12 +187,6 @@ impl Keeper {
         self.state.gaps.store(0, Relaxed);
         let poll = async {
             loop {
-                if self.state.keys.can_learn()
-                    && let Some(leader) = self.handle.leader()
-                    && let Some(answer) = self.handle.archive_key_at(leader).await
-                {
-                    self.state.keys.learn(&answer);
-                }
                 // A leader of an earlier release refuses the request. The log then keeps up to its limit.
                 if let Some(leader) = self.handle.leader()
                     && let Some(position) = self.handle.archive_position_at(leader).await
@@ -203,7 +197,28 @@ impl Keeper {
                 sleep(PAUSE).await;
             }
         };
-        tokio::join!(self.check_destination(failures), poll);
+        tokio::join!(self.learn_key(), self.check_destination(failures), poll);
+    }
+
+    /// Asks each leader as soon as it is connected: moments after joining, a member may be the only one left.
+    async fn learn_key(&self) {
+        let connected_leader = |status: &Status| {
+            let is_connected = |id: &_| status.peers.get(id).is_some_and(|peer| peer.connected);
+            status.leader.filter(is_connected)
+        };
+        let mut status = self.handle.node().subscribe();
+        while self.state.keys.can_learn() {
+            let leader = connected_leader(&status.borrow());
+            if let Some(leader) = leader
+                && let Some(answer) = self.handle.archive_key_at(leader).await
+            {
+                self.state.keys.learn(&answer);
+            }
+            let changed = status.wait_for(|now| connected_leader(now) != leader);
+            if let Ok(Err(_stopped)) = timeout(PAUSE, changed).await {
+                return;
+            }
+        }
     }
 
     /// Without this, a mistake would show only when this member leads.
@@ -319,7 +334,7 @@ impl Keeper {
                 let reason = format!("cannot record whether the backup is encrypted: {error}");
                 failures.add(&self.state, &reason);
             }
-            sleep(Duration::from_secs(1)).await;
+            let _ = timeout(Duration::from_secs(1), self.state.keys.learned()).await;
         }
     }
 

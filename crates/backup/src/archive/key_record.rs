@@ -9,6 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use quorate::Disk;
 use quorate_base::disk::replace_file;
+use tokio::sync::Notify;
 
 use super::objects::Place;
 
@@ -24,6 +25,7 @@ pub(super) struct KeyRecord {
     in_use: Option<String>,
     is_encryption_off: bool,
     state: Mutex<State>,
+    learned: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -39,6 +41,7 @@ impl KeyRecord {
             in_use: place.key_in_use().map(str::to_owned),
             is_encryption_off: place.is_encryption_off(),
             state: Mutex::default(),
+            learned: Notify::new(),
         }
     }
 
@@ -81,7 +84,13 @@ impl KeyRecord {
     pub fn learn(&self, answer: &str) {
         if !answer.is_empty() && self.can_learn() {
             self.state().key = Some(key_id(answer.trim_start_matches(RECORDED).as_bytes()));
+            self.learned.notify_one();
         }
+    }
+
+    /// Waits until an answer has changed the record.
+    pub async fn learned(&self) {
+        self.learned.notified().await;
     }
 
     /// Whether the file is up to date.

@@ -261,6 +261,33 @@ async fn members_learn_of_encryption_and_forget_it_only_when_all_turn_it_off() {
 }
 
 #[tokio::test]
+async fn a_new_member_that_replaces_the_only_one_at_once_knows_of_encryption() {
+    // Only its directory and key file are used.
+    let it = Setup::new(&[]);
+    let (key, unshared) = (it.key_file("key", &[]), format!("{}-unshared", it.archive));
+    let mut cluster = Cluster::new("encryption", 1, &[]);
+    let mut new = cluster.newcomer("n2");
+    new.add_flag(&format!("--backup-to={unshared}"));
+    let old = &mut cluster.servers[0];
+    old.add_flag(&format!("--backup-to={}-first", it.archive));
+    old.add_flag(&format!("--backup-key-file={key}"));
+    old.start_and_serve().await;
+    let url = old.url();
+    let run = async |args: &[&str]| {
+        crate::common::quorate_until_ok(&[args, &["--endpoints", &url]].concat()).await;
+    };
+    run(&["put", "key", SECRET]).await;
+    run(&["member", "add", "n2", "--learner", "--peer-urls", &new.peer_url()]).await;
+    new.explain("damaged-backup");
+    new.start_and_serve().await;
+    run(&["member", "promote", "n2"]).await;
+    old.explain("removed");
+    crate::common::quorate_until_ok(&["member", "remove", "n1", "--endpoints", &new.url()]).await;
+    let _old = std::mem::replace(old, new);
+    wait_for_refusal(&cluster, &unshared, "this member has recorded").await;
+}
+
+#[tokio::test]
 async fn the_status_names_members_that_disagree_if_it_is_given_endpoints() {
     // Only its archive and key file are used.
     let it = Setup::new(&[]);
