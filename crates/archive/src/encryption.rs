@@ -4,7 +4,8 @@
 //! the old key is needed only until the old timeline has expired.
 //!
 //! A missing key never turns encryption off. A writer does not write clear text while the archive has a timeline that
-//! it cannot decrypt, while another member encrypts, or while a member has recorded that the backup is encrypted.
+//! it cannot decrypt, while another member encrypts, or while the cluster or a member has recorded that the backup is
+//! encrypted.
 
 use bytes::Bytes;
 
@@ -83,15 +84,15 @@ pub(crate) fn for_writing(store: &impl Store) -> Option<&dyn Cipher> {
     store.cipher().filter(|cipher| cipher.encrypts())
 }
 
-/// Refuses clear text while another member encrypts, or any member has recorded that the backup is encrypted. The
+/// Refuses clear text while another member encrypts, or the backup is recorded as encrypted. The
 /// archive cannot show that if it is new, was emptied or is not shared.
 pub(crate) fn check_members(store: &impl Store, member: &impl Member) -> Result<(), Error> {
     if for_writing(store).is_some() {
         return Ok(());
     }
-    match (member.encrypting_peer(), member.recorded_key()) {
+    match (member.encrypting_peer(), member.encryption_record_holder()) {
         (Some((member, key)), _) => Err(Error::PeerEncrypts { member, key }),
-        (None, Some((member, key))) => Err(Error::WasEncrypted { member, key }),
+        (None, Some(holder)) => Err(Error::WasEncrypted { holder }),
         (None, None) => Ok(()),
     }
 }

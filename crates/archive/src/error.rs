@@ -164,16 +164,14 @@ pub enum Error {
         /// The beginning of its public key.
         key: String,
     },
-    /// The writer would write clear text, although a member has recorded that the backup is encrypted.
+    /// The writer would write clear text, although the cluster or a member has recorded that the backup is encrypted.
     #[error(
-        "refusing to write the backup in clear text, because {member} has recorded that it is encrypted with the \
-         key {key}...: give all members a --backup-key-file or, to turn encryption off, --backup-unencrypted"
+        "refusing to write the backup in clear text, because {holder} has recorded that it is encrypted: \
+         give all members a --backup-key-file or, to turn encryption off, --backup-unencrypted"
     )]
     WasEncrypted {
-        /// The member's name, or "this member".
-        member: String,
-        /// The beginning of the public key.
-        key: String,
+        /// Who has the record: "the cluster", "this member", or another member's name.
+        holder: String,
     },
 }
 

@@ -124,9 +124,9 @@ pub trait Member {
         None
     }
 
-    /// A member, which may be this one, that has recorded that the backup is encrypted, and the ID of that key.
+    /// Who has recorded that the backup is encrypted: the cluster, as of [`applied`](Member::applied), or a member.
     #[doc(hidden)]
-    fn recorded_key(&self) -> Option<(String, String)> {
+    fn encryption_record_holder(&self) -> Option<String> {
         None
     }
 

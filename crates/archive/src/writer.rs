@@ -290,6 +290,8 @@ impl<'a, S: Store, M: Member> Appender<'a, S, M> {
         let goal = view
             .as_ref()
             .map_or(member.applied(), |((_, state), _)| state.index);
+        // An entry that was applied during this round may have marked the backup as encrypted.
+        encryption::check_members(store, member)?;
         let bytes = append(store, member, session, goal, self.limits.piece_bytes).await?;
 
         let head_is_due = session

@@ -342,7 +342,7 @@ fn front_ends_do_not_bypass_authorization() {
     assert!(!files.is_empty());
     for file in files {
         let text = std::fs::read_to_string(&file).expect("a source file");
-        for bypass in [".node()", "_unchecked(", "mark_history"] {
+        for bypass in [".node()", "_unchecked(", "mark_history", "mark_backup"] {
             assert!(!text.contains(bypass), "{} calls {bypass}", file.display());
         }
     }

@@ -259,15 +259,13 @@ async fn a_member_with_a_wrong_or_missing_key_neither_writes_nor_prunes() {
     it.save(&key, 1).await;
     it.server.kill();
     let before = files(&it.archive);
-    let record = files(&it.server.data_dir)
-        .into_iter()
-        .find(|it| name(it) == "backup-encrypted");
     for (file, error) in [
         (&wrong[..], "add that key to --backup-key-file"),
         ("", "give its key with --backup-key-file"),
     ] {
-        // The archive alone must stop the member, as after an upgrade from 0.3.0.
-        fs::remove_file(record.as_ref().unwrap()).unwrap();
+        // The flag clears the cluster's record, so the archive alone must stop the member.
+        it.server
+            .add_flag(&format!("--backup-unencrypted={}", file.is_empty()));
         it.restart(file).await;
         it.put();
         it.wait_for_log(error).await;
@@ -276,6 +274,7 @@ async fn a_member_with_a_wrong_or_missing_key_neither_writes_nor_prunes() {
         }
     }
     assert_eq!(files(&it.archive), before);
+    it.server.add_flag("--backup-unencrypted=false");
     it.restart(&key).await;
     it.save(&key, 1).await;
 }

@@ -59,6 +59,10 @@ pub enum Command {
     Auth(AuthChange),
 }
 
+/// The IDs of the two [encryption markers](Command::encryption_marker).
+pub(crate) const ENCRYPTED: u64 = u64::MAX;
+pub(crate) const UNENCRYPTED: u64 = u64::MAX - 1;
+
 /// What a [`Command::Auth`] does. It stands in the log as protobuf.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthChange(pub auth_command::Change);
@@ -84,6 +88,12 @@ impl AuthChange {
             Change::RoleDelete(role) => ("deleted a role", "", &role.role),
             Change::RoleGrantPermission(grant) => ("granted a permission to a role", "", &grant.name),
             Change::RoleRevokePermission(revoke) => ("revoked a permission from a role", "", &revoke.role),
+            Change::HistoryBegin(HistoryBegin { id: ENCRYPTED }) => {
+                ("marked the backup as encrypted", "", "")
+            }
+            Change::HistoryBegin(HistoryBegin { id: UNENCRYPTED }) => {
+                ("turned backup encryption off", "", "")
+            }
             Change::HistoryBegin(_) => ("started a backup history", "", ""),
             Change::Login(login) => ("logged in", &login.user, ""),
         }
@@ -118,6 +128,15 @@ impl Command {
     pub fn history_marker(id: u64) -> Command {
         let marker = auth_command::Change::HistoryBegin(HistoryBegin { id });
         Command::Auth(AuthChange(marker))
+    }
+
+    /// Creates the marker that sets [`Auth::is_backup_encrypted`](crate::auth::Auth::is_backup_encrypted). It needs
+    /// feature level 7.
+    ///
+    /// It is a history marker with a reserved ID, so that earlier releases can still restore an archive that has one.
+    #[doc(hidden)]
+    pub fn encryption_marker(is_encrypted: bool) -> Command {
+        Command::history_marker(if is_encrypted { ENCRYPTED } else { UNENCRYPTED })
     }
 }
 

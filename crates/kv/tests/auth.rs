@@ -345,6 +345,11 @@ fn users_and_roles_survive_flushes_and_snapshots() {
         ..Default::default()
     };
     store.change(Some("root"), Change::UserAdd(no_password)).unwrap();
+    let (root, unmarked) = (store.user("root"), store.kv.auth().clone());
+    store
+        .apply(Some(&root), Command::encryption_marker(true))
+        .unwrap();
+    assert_ne!(store.kv.auth(), &unmarked);
     let (before, hash) = (store.kv.auth().clone(), store.kv.hash());
 
     let bytes = support::snapshot(&store.kv);
@@ -412,6 +417,21 @@ fn only_the_first_history_marker_counts() {
         store.apply(None, Command::history_marker(id)).unwrap();
         assert_eq!((store.kv.auth().history(), store.kv.auth().revision()), (7, 1));
     }
+}
+
+#[test]
+fn the_last_encryption_marker_counts_and_starts_no_history() {
+    let mut store = Store::new();
+    for is_encrypted in [true, true, false, false, true] {
+        store
+            .apply(None, Command::encryption_marker(is_encrypted))
+            .unwrap();
+        let auth = store.kv.auth();
+        assert_eq!(auth.is_backup_encrypted(), is_encrypted);
+        assert_eq!((auth.history(), auth.revision()), (0, 1));
+    }
+    store.apply(None, Command::history_marker(7)).unwrap();
+    assert!(store.kv.auth().is_backup_encrypted() && store.kv.history_id() == 7);
 }
 
 #[test]

@@ -43,6 +43,7 @@ pub(crate) struct Observers {
 impl Observers {
     fn advance_backup(&self, kv: &Kv) {
         if let Some(backup) = &self.backup {
+            backup.marked(kv.auth().is_backup_encrypted());
             backup.applied(kv.applied().index, kv.revision());
         }
     }
@@ -54,6 +55,7 @@ impl Observer for Observers {
         crate::cluster::scrub::verify_at_start(&self.repairs, &*disk, kv)?;
         self.repairs.lost_store.store(has_run && !existed, Relaxed);
         if let Some(backup) = &self.backup {
+            backup.marked(kv.auth().is_backup_encrypted());
             backup.opened(&*disk, kv.applied().index, kv.revision());
         }
         self.records.events.store_opened(kv);

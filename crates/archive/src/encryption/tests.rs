@@ -18,7 +18,8 @@ struct Leader<'a> {
     applied: Cell<u64>,
     has_encrypting_peer: Cell<bool>,
     is_upload_stalled: Cell<bool>,
-    has_record: Cell<bool>,
+    /// The entry that marks the backup as encrypted.
+    marker: Cell<u64>,
     failure: RefCell<Option<Error>>,
 }
 
@@ -29,7 +30,7 @@ impl<'a> Leader<'a> {
             applied: applied.into(),
             has_encrypting_peer: false.into(),
             is_upload_stalled: false.into(),
-            has_record: false.into(),
+            marker: u64::MAX.into(),
             failure: None.into(),
         }
     }
@@ -78,8 +79,8 @@ impl Member for Leader<'_> {
             .get()
             .then(|| ("n2".into(), "key".into()))
     }
-    fn recorded_key(&self) -> Option<(String, String)> {
-        self.has_record.get().then(|| ("n3".into(), "key".into()))
+    fn encryption_record_holder(&self) -> Option<String> {
+        (self.applied >= self.marker).then(|| "the cluster".into())
     }
     fn position(&self) -> Option<Position> {
         None
@@ -98,6 +99,9 @@ impl Member for Leader<'_> {
         poll_fn(|_| ready_if(std::mem::replace(&mut is_over, true))).await;
     }
     async fn catch_up(&self) -> Result<Applied, Error> {
+        if self.applied.get() + 1 == self.marker.get() {
+            self.applied.set(self.marker.get());
+        }
         Ok(self.state())
     }
     async fn confirm_leadership(&self) -> Result<(), Error> {
@@ -204,17 +208,30 @@ fn a_writer_without_keys_stops_beside_an_encrypted_timeline_even_if_its_manifest
 }
 
 #[test]
-fn only_a_writer_that_encrypts_starts_while_a_member_has_recorded_a_key() {
+fn only_a_writer_that_encrypts_starts_in_a_cluster_with_the_marker() {
     for settings in SETTINGS {
         let archive = archive(settings);
         let leader = Leader::new(&archive, 1);
-        leader.has_record.set(true);
+        leader.marker.set(1);
         match leader.run(&mut leader.writer()) {
             (true, None) => assert_eq!(settings, (true, false)),
             (false, Some(Error::WasEncrypted { .. })) => assert_ne!(settings, (true, false)),
             other => panic!("{settings:?}: {other:?}"),
         }
     }
+}
+
+#[test]
+fn a_writer_that_catches_up_past_the_marker_does_not_archive_it_in_clear_text() {
+    let archive = Archive::default();
+    let leader = Leader::new(&archive, 1);
+    let mut writer = leader.writer();
+    assert!(matches!(leader.run(&mut writer), (true, None)));
+    let before = archive.objects.clone();
+    leader.marker.set(leader.applied() + 1);
+    let (_, failure) = leader.run(&mut writer);
+    assert!(matches!(failure, Some(Error::WasEncrypted { .. })), "{failure:?}");
+    assert_eq!(archive.objects, before);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate::{DirDisk, LogReader, MetricsText, Status};
+use quorate::{LogReader, MetricsText, Status};
 use quorate_archive::{Error, Limits, Position, Writer, check_destination};
 use quorate_replica::supervise::supervise;
 use quorate_replica::{Archiver, Replica, Unchecked};
@@ -144,7 +144,6 @@ impl Keeper {
         tokio::select! {
             () = self.take_turns(uploads) => {}
             () = self.monitor() => {}
-            () = self.save_key_record() => {}
             () = self.confirm_current() => {}
         }
         // Aborts that take longer are left to the bucket's lifecycle rule.
@@ -197,28 +196,7 @@ impl Keeper {
                 sleep(PAUSE).await;
             }
         };
-        tokio::join!(self.learn_key(), self.check_destination(failures), poll);
-    }
-
-    /// Asks each leader as soon as it is connected: moments after joining, a member may be the only one left.
-    async fn learn_key(&self) {
-        let connected_leader = |status: &Status| {
-            let is_connected = |id: &_| status.peers.get(id).is_some_and(|peer| peer.connected);
-            status.leader.filter(is_connected)
-        };
-        let mut status = self.handle.node().subscribe();
-        while self.state.keys.can_learn() {
-            let leader = connected_leader(&status.borrow());
-            if let Some(leader) = leader
-                && let Some(answer) = self.handle.archive_key_at(leader).await
-            {
-                self.state.keys.learn(&answer);
-            }
-            let changed = status.wait_for(|now| connected_leader(now) != leader);
-            if let Ok(Err(_stopped)) = timeout(PAUSE, changed).await {
-                return;
-            }
-        }
+        tokio::join!(self.check_destination(failures), poll);
     }
 
     /// Without this, a mistake would show only when this member leads.
@@ -267,15 +245,20 @@ impl Keeper {
         }
     }
 
+    /// Opens the archive once the cluster's record of encryption is up to date. So the marker is committed before the
+    /// first encrypted object is written, and every later leader has applied it before it writes.
+    async fn prepare(&self) -> Result<Archive, Error> {
+        self.handle.node().catch_up().await.map_err(Error::io)?;
+        self.update_marker().await?;
+        self.open().await.map_err(Error::io)
+    }
+
     /// Writes the archive until the node has stopped.
     async fn lead(&self, failures: &Failures, uploads: mpsc::Sender<()>) {
         let open = async {
             self.wait_for_format(failures).await;
-            if !self.encrypts() {
-                self.peer_keys.refresh(&self.handle, &self.state.keys).await;
-            }
             loop {
-                match self.open().await {
+                match self.prepare().await {
                     Ok(archive) => return archive,
                     Err(error) => failures.add(&self.state, &error),
                 }
@@ -299,9 +282,17 @@ impl Keeper {
         let retention = u64::try_from(self.options.retention.as_millis()).unwrap_or(u64::MAX);
         let store = Objects(&archive);
         let mut writer = Writer::new(&store, &member, Limits::new(retention));
+        let keep_marker = async {
+            loop {
+                sleep(PAUSE).await;
+                if let Err(error) = self.update_marker().await {
+                    failures.add(&self.state, &error);
+                }
+            }
+        };
         tokio::select! {
             never = writer.run() => match never {},
-            never = self.peer_keys.poll(&self.handle, &self.state.keys), if !self.encrypts() => match never {},
+            () = keep_marker => {}
             () = self.log.stopped() => {}
         }
         match timeout(LAST_ENTRIES, writer.finish()).await {
@@ -313,29 +304,33 @@ impl Keeper {
         }
     }
 
-    /// Saves what was learned from other members, or could not be saved at the start.
-    async fn save_key_record(&self) {
-        let failures = Failures::default();
-        let mut disk = None;
-        loop {
-            let save = async {
-                // Opened early and once: an operator may later put another directory at that path.
-                let disk = match &mut disk {
-                    Some(disk) => disk,
-                    none => none.insert(Arc::new(DirDisk::open(self.handle.data_dir())?)),
-                };
-                if self.state.keys.is_saved() {
-                    return Ok(());
-                }
-                let (state, disk) = (self.state.clone(), Arc::clone(disk));
-                tokio::task::spawn_blocking(move || state.keys.save(&*disk)).await?
-            };
-            if let Err(error) = save.await {
-                let reason = format!("cannot record whether the backup is encrypted: {error}");
-                failures.add(&self.state, &reason);
-            }
-            let _ = timeout(Duration::from_secs(1), self.state.keys.learned()).await;
+    /// Brings the cluster's record of encryption up to date. A key or a record on any member sets it. Only a leader
+    /// with `--backup-unencrypted` clears it, once all members have answered that they have neither.
+    async fn update_marker(&self) -> Result<(), Error> {
+        if !self.encrypts() {
+            self.peer_keys.refresh(&self.handle).await;
         }
+        let is_marked = self.state.is_marked.load(Relaxed);
+        let may_clear = self.options.place.is_encryption_off() && self.peer_keys.is_complete(&self.handle);
+        let is_encrypted =
+            self.state.keys.exists() || self.peer_keys.has_objection() || (is_marked && !may_clear);
+        if is_encrypted == is_marked {
+            return Ok(());
+        }
+        match self.handle.mark_backup_encrypted(is_encrypted).await {
+            Ok(()) if is_encrypted => tracing::info!("marked the backup as encrypted"),
+            Ok(()) => tracing::warn!("turned backup encryption off"),
+            // Until the upgrade is finalized, each member has only its own record.
+            Err(quorate_replica::Error::UpgradeRequired) if is_encrypted => {}
+            // A salvage can keep the store and lose the feature level.
+            Err(quorate_replica::Error::UpgradeRequired) => {
+                return Err(Error::io(
+                    "encryption ends once the upgrade is finalized: see `quorate upgrade status`",
+                ));
+            }
+            Err(error) => return Err(Error::io(error)),
+        }
+        Ok(())
     }
 
     /// Tells the journal that this member applies entries as they are committed, so that its times hold.

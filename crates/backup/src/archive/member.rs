@@ -110,7 +110,8 @@ impl Member for Leader<'_> {
         let mut bytes = [0; 8];
         let filled = SystemRandom::new().fill(&mut bytes);
         filled.map_err(|_| Error::io("cannot generate a random number"))?;
-        Ok(u64::from_le_bytes(bytes))
+        // It may become the ID of a history marker, and the two highest of those are encryption markers.
+        Ok(u64::from_le_bytes(bytes).min(u64::MAX - 2))
     }
 
     fn cluster(&self) -> u64 {
@@ -130,9 +131,16 @@ impl Member for Leader<'_> {
         self.peer_keys.encrypting(self.handle)
     }
 
-    fn recorded_key(&self) -> Option<(String, String)> {
-        let own = self.state.keys.key().map(|key| ("this member".to_owned(), key));
+    fn encryption_record_holder(&self) -> Option<String> {
+        let own = self.state.keys.exists().then(|| "this member".to_owned());
+        let cluster = || {
+            self.state
+                .is_marked
+                .load(Relaxed)
+                .then(|| "the cluster".to_owned())
+        };
         own.or_else(|| self.peer_keys.recorded(self.handle))
+            .or_else(cluster)
     }
 
     fn position(&self) -> Option<Position> {

@@ -6,24 +6,23 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use quorate::NodeId;
 use quorate_replica::Unchecked;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use super::key_record::{KeyRecord, RECORDED};
+use super::key_record::RECORDED;
 use super::member::PAUSE;
 
-/// Each member's last [answer](KeyRecord::answer). Silence does not change an answer: stopping the members that
+/// Each member's last [answer](super::key_record::KeyRecord::answer). Silence does not change an answer: stopping the members that
 /// have a key must not turn encryption off.
 #[derive(Default)]
 pub(super) struct PeerKeys(RefCell<BTreeMap<NodeId, String>>);
 
 impl PeerKeys {
     /// Asks all members, and forgets those that were removed. If all that are connected time out, it asks again:
-    /// a new member may have no other way to learn that the backup is encrypted.
-    pub async fn refresh(&self, handle: &Unchecked, record: &KeyRecord) {
+    /// there may be no other way to learn that the backup is encrypted.
+    pub async fn refresh(&self, handle: &Unchecked) {
         let ask = |(member, is_connected): (NodeId, bool)| async move {
             let response = timeout(PAUSE, handle.archive_key_at(member)).await;
             if let Ok(Some(answer)) = &response {
-                record.learn(answer);
                 self.0.borrow_mut().insert(member, answer.clone());
             }
             is_connected.then_some(response.is_ok())
@@ -41,31 +40,38 @@ impl PeerKeys {
         self.0.borrow_mut().retain(|id, _| is_member(id));
     }
 
-    /// Refreshes the answers until the future is dropped.
-    pub async fn poll(&self, handle: &Unchecked, record: &KeyRecord) -> std::convert::Infallible {
-        loop {
-            sleep(PAUSE).await;
-            self.refresh(handle, record).await;
-        }
+    /// Whether any member objects to clear text.
+    pub fn has_objection(&self) -> bool {
+        self.0.borrow().values().any(|answer| !answer.is_empty())
+    }
+
+    /// Whether every other member has answered. One that has not may have a key.
+    pub fn is_complete(&self, handle: &Unchecked) -> bool {
+        let answers = self.0.borrow();
+        handle
+            .node()
+            .status()
+            .peers
+            .keys()
+            .all(|id| answers.contains_key(id))
     }
 
     /// The name of a member that encrypts, and its key ID.
     pub fn encrypting(&self, handle: &Unchecked) -> Option<(String, String)> {
-        self.find(handle, |answer| {
-            (!answer.is_empty() && !answer.starts_with(RECORDED)).then_some(answer)
-        })
+        self.find(handle, |answer| !answer.is_empty() && answer != RECORDED)
     }
 
-    /// The name of a member that has only the record, and the key ID in it.
-    pub fn recorded(&self, handle: &Unchecked) -> Option<(String, String)> {
-        self.find(handle, |answer| answer.strip_prefix(RECORDED))
+    /// The name of a member that has only the record.
+    pub fn recorded(&self, handle: &Unchecked) -> Option<String> {
+        self.find(handle, |answer| answer == RECORDED)
+            .map(|(name, _)| name)
     }
 
-    fn find(&self, handle: &Unchecked, key_in: fn(&str) -> Option<&str>) -> Option<(String, String)> {
+    fn find(&self, handle: &Unchecked, is_wanted: fn(&str) -> bool) -> Option<(String, String)> {
         let answers = self.0.borrow();
-        let (id, key) = answers.iter().find_map(|(id, it)| Some((id, key_in(it)?)))?;
+        let (id, answer) = answers.iter().find(|(_, answer)| is_wanted(answer))?;
         let member = handle.members_unchecked().into_iter().find(|it| it.id == *id);
         let name = member.map(|it| it.name).filter(|name| !name.is_empty());
-        Some((name.unwrap_or_else(|| format!("{:x}", id.0)), key.to_owned()))
+        Some((name.unwrap_or_else(|| format!("{:x}", id.0)), answer.clone()))
     }
 }

@@ -227,7 +227,7 @@ impl Recovery {
         })?;
 
         let (report, outcome) = mpsc::channel();
-        let (id, key) = (chosen.id(), chosen.key().map(str::to_owned));
+        let (id, is_encrypted) = (chosen.id(), chosen.key().is_some());
         let apply = move |store: &mut Replay, disk: &dyn Disk| {
             let result = apply_all(store, replay.clone(), &spool, count, &mut observer);
             let revision = result.as_ref().map(|proof| proof.revision);
@@ -235,8 +235,8 @@ impl Recovery {
             // The caller of `fetch` has no receiver, and gets the message alone.
             let _ = report.send(result);
             let origin = Parent::restored(id, revision?);
-            if let Some(key) = &key {
-                super::key_record::write(disk, key)?;
+            if is_encrypted {
+                super::key_record::write(disk)?;
             }
             forget_history(&mut store.0)?;
             replace_file(disk, ORIGIN, &format!("{ORIGIN}.new"), &origin.to_bytes())
@@ -337,9 +337,10 @@ fn apply_all(
     replay.finish(&store.0)
 }
 
-/// A restored cluster needs a history id of its own, but a replayed marker has set the old one.
+/// A restored cluster needs a history id of its own, but a replayed marker has set the old one. Whether its backup is
+/// encrypted must not depend on which markers were replayed either.
 fn forget_history(kv: &mut Kv) -> io::Result<()> {
-    if kv.history_id() != 0 {
+    if kv.history_id() != 0 || kv.auth().is_backup_encrypted() {
         let mut auth = kv.read_view().contents().map_err(io::Error::other)?.auth;
         auth.history = 0;
         let last = kv.applied();

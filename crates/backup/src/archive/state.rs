@@ -1,6 +1,6 @@
 //! What the backup shares with the state machine, the other members and the metrics.
 
-use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -50,6 +50,8 @@ pub(crate) struct BackupState {
     pub(super) restored_from: OnceLock<Parent>,
     pub(super) bootstrap_cluster: OnceLock<u64>,
     pub(super) keys: KeyRecord,
+    /// The cluster's record that the backup is encrypted, as of the last applied entry.
+    pub(super) is_marked: AtomicBool,
 }
 
 pub(super) fn now() -> Millis {
@@ -61,6 +63,7 @@ impl BackupState {
     pub(super) fn new(keys: KeyRecord) -> BackupState {
         BackupState {
             keys,
+            is_marked: AtomicBool::new(false),
             journal: Mutex::default(),
             created: Instant::now(),
             position: Mutex::default(),
@@ -90,15 +93,23 @@ impl Archiver for BackupState {
         if let Some(parent) = super::restore::read_origin(disk) {
             self.restored_from.get_or_init(|| parent);
         }
-        self.keys.load(disk);
-        // The keeper retries, and reports a failure.
-        let _ = self.keys.save(disk);
+        if let Err(error) = self.keys.load(disk) {
+            let reason = format!("cannot record whether the backup is encrypted: {error}");
+            self.failures.fetch_add(1, Relaxed);
+            tracing::warn!("{reason}");
+            *self.last_failure.lock().unwrap_or_else(PoisonError::into_inner) = Some((now(), reason));
+        }
     }
 
     fn applied(&self, index: Index, revision: i64) {
         let mut journal = self.journal();
         let now = self.read_clock(&mut journal);
         journal.record_at(index.0, revision, now);
+    }
+
+    fn marked(&self, is_encrypted: bool) {
+        // The node publishes its applied index after this, with release ordering.
+        self.is_marked.store(is_encrypted, Relaxed);
     }
 
     fn log_retention(&self) -> LogRetention {

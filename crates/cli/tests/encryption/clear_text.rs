@@ -175,23 +175,18 @@ async fn a_single_member_remembers_encryption_without_its_key_and_its_archive() 
     let key = it.key_file("key", &[]);
     it.restart(&key).await;
     it.save(&key, 1).await;
-    let record = files(&it.server.data_dir)
-        .into_iter()
-        .find(|it| name(it) == "backup-encrypted");
-    for is_damaged in [false, true] {
+    for holder in ["this member", "the cluster"] {
         it.server.kill();
         fs::remove_dir_all(&it.archive).unwrap();
-        if is_damaged {
-            fs::write(record.as_ref().unwrap(), b"\xff").unwrap();
-        }
-        let before = it.server.log_text().matches(REFUSAL).count();
         it.restart("").await;
         it.put();
+        let refusal = format!("{REFUSAL}, because {holder} has recorded");
         wait_for("the refusal", async || {
             assert!(files(&it.archive).is_empty(), "clear text was written");
-            (it.server.log_text().matches(REFUSAL).count() > before).then_some(())
+            it.server.log_text().contains(&refusal).then_some(())
         })
         .await;
+        own_record(&it.server).map(fs::remove_file).transpose().unwrap();
     }
     for is_off in [true, false] {
         it.server.add_flag(&format!("--backup-unencrypted={is_off}"));
@@ -200,8 +195,13 @@ async fn a_single_member_remembers_encryption_without_its_key_and_its_archive() 
     }
 }
 
+fn own_record(server: &Server) -> Option<PathBuf> {
+    let mut files = files(&server.data_dir).into_iter();
+    files.find(|it| name(it) == "backup-encrypted")
+}
+
 #[tokio::test]
-async fn members_learn_of_encryption_and_forget_it_only_when_all_turn_it_off() {
+async fn one_follower_with_a_key_marks_the_cluster_until_it_too_turns_encryption_off() {
     // Only its archive and key file are used.
     let it = Setup::new(&[]);
     let key = it.key_file("key", &[]);
@@ -210,81 +210,84 @@ async fn members_learn_of_encryption_and_forget_it_only_when_all_turn_it_off() {
     cluster.servers[1].add_flag("--election-priority=low");
     cluster.servers[1].add_flag(&format!("--backup-key-file={key}"));
     cluster.servers.iter_mut().for_each(Server::start);
-    let has_record = |server: &Server| {
-        files(&server.data_dir)
-            .iter()
-            .any(|it| name(it) == "backup-encrypted")
-    };
-    wait_for("the records", async || {
-        cluster.servers.iter().all(has_record).then_some(())
+    let is_marked = |server: &Server| server.log_text().contains("marked the backup as encrypted");
+    wait_for("the marker", async || {
+        cluster.servers.iter().any(is_marked).then_some(())
     })
     .await;
 
-    // No member has the key, and the location is new.
+    // The member that had the key is down, and the location is new.
     let mut new = Setup::new(&[]);
     new.archive += "-new";
     cluster.servers.iter_mut().for_each(Server::kill);
     for server in &mut cluster.servers {
         server.add_flag("--backup-key-file=");
         server.add_flag(&format!("--backup-to={}", new.archive));
-        server.start();
     }
-    wait_for_refusal(&cluster, &new.archive, "this member has recorded").await;
+    cluster.servers[0].start();
+    cluster.servers[2].start();
+    wait_for_refusal(&cluster, &new.archive, "the cluster has recorded").await;
 
     let restart = async |server: &mut Server, is_off: bool| {
-        server.kill();
+        if server.is_running() {
+            server.kill();
+        }
         server.add_flag(&format!("--backup-unencrypted={is_off}"));
         server.start_and_serve().await;
     };
-    // The flag on some members is not enough, and a member that has no record learns it again.
-    restart(&mut cluster.servers[0], true).await;
+    // The flag on the other members is not enough, whether n2 is down or up.
     restart(&mut cluster.servers[2], true).await;
+    restart(&mut cluster.servers[0], true).await;
+    wait_for_refusal(&cluster, &new.archive, "the cluster has recorded").await;
+    cluster.servers[1].start_and_serve().await;
     wait_for_refusal(&cluster, &new.archive, "n2 has recorded").await;
-    assert!(!has_record(&cluster.servers[0]));
-    restart(&mut cluster.servers[0], false).await;
-    wait_for("the record", async || {
-        has_record(&cluster.servers[0]).then_some(())
-    })
-    .await;
 
     for is_off in [true, false] {
-        for server in &mut cluster.servers {
-            restart(server, is_off).await;
+        for at in [2, 1, 0] {
+            restart(&mut cluster.servers[at], is_off).await;
         }
+        let secret = format!("{SECRET} {is_off}");
+        crate::common::quorate_until_ok(&["put", "key", &secret, "--endpoints", &cluster.endpoints()]).await;
+        let has_put = |file: &PathBuf| {
+            fs::read(file).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(&secret))
+        };
+        wait_for("clear text", async || {
+            files(&new.archive).iter().any(has_put).then_some(())
+        })
+        .await;
     }
-    crate::common::quorate_until_ok(&["put", "key", SECRET, "--endpoints", &cluster.endpoints()]).await;
-    wait_for("clear text", async || {
-        files(&new.archive).iter().any(has_secret).then_some(())
-    })
-    .await;
-    assert!(!cluster.servers.iter().any(has_record));
+    assert_eq!(cluster.servers.iter().find_map(own_record), None);
 }
 
 #[tokio::test]
-async fn a_new_member_that_replaces_the_only_one_at_once_knows_of_encryption() {
+async fn a_member_that_replaces_the_only_one_knows_of_encryption_without_asking_it() {
     // Only its directory and key file are used.
     let it = Setup::new(&[]);
     let (key, unshared) = (it.key_file("key", &[]), format!("{}-unshared", it.archive));
+    let first = format!("{}-first", it.archive);
     let mut cluster = Cluster::new("encryption", 1, &[]);
     let mut new = cluster.newcomer("n2");
-    new.add_flag(&format!("--backup-to={unshared}"));
     let old = &mut cluster.servers[0];
-    old.add_flag(&format!("--backup-to={}-first", it.archive));
+    old.add_flag(&format!("--backup-to={first}"));
     old.add_flag(&format!("--backup-key-file={key}"));
     old.start_and_serve().await;
+    wait_for("an encrypted object", async || files(&first).pop()).await;
     let url = old.url();
     let run = async |args: &[&str]| {
         crate::common::quorate_until_ok(&[args, &["--endpoints", &url]].concat()).await;
     };
     run(&["put", "key", SECRET]).await;
     run(&["member", "add", "n2", "--learner", "--peer-urls", &new.peer_url()]).await;
-    new.explain("damaged-backup");
+    // Its backup does not run until it is alone.
     new.start_and_serve().await;
     run(&["member", "promote", "n2"]).await;
     old.explain("removed");
     crate::common::quorate_until_ok(&["member", "remove", "n1", "--endpoints", &new.url()]).await;
+    new.kill();
+    new.add_flag(&format!("--backup-to={unshared}"));
+    new.start_and_serve().await;
     let _old = std::mem::replace(old, new);
-    wait_for_refusal(&cluster, &unshared, "this member has recorded").await;
+    wait_for_refusal(&cluster, &unshared, "the cluster has recorded").await;
 }
 
 #[tokio::test]

@@ -7,6 +7,7 @@ use quorate_proto::quoratepb::Login;
 use quorate_proto::quoratepb::auth_command::Change;
 
 use super::{Auth, AuthError, ROOT, User};
+use crate::command::{ENCRYPTED, UNENCRYPTED};
 use crate::ranges::interval;
 
 impl Auth {
@@ -17,7 +18,14 @@ impl Auth {
         }
         let mut next = self.clone();
         next.apply(change)?;
-        let state = |auth: &Auth| (auth.revision, auth.enabled, auth.history);
+        let state = |auth: &Auth| {
+            (
+                auth.revision,
+                auth.enabled,
+                auth.history,
+                auth.is_backup_encrypted,
+            )
+        };
         let changed = state(&next) != state(self);
         Ok(changed.then_some(next))
     }
@@ -71,8 +79,11 @@ impl Auth {
             }
             Change::Login(login) => return self.check_login(login),
             Change::HistoryBegin(begin) => {
-                if self.history == 0 {
-                    self.history = begin.id;
+                match begin.id {
+                    ENCRYPTED => self.is_backup_encrypted = true,
+                    UNENCRYPTED => self.is_backup_encrypted = false,
+                    id if self.history == 0 => self.history = id,
+                    _ => {}
                 }
                 return Ok(());
             }

@@ -36,8 +36,16 @@ pub struct Auth {
     /// Tells the backups of this cluster from those of another one that was founded in the same way. 0 until
     /// backups begin.
     history: u64,
+    is_backup_encrypted: bool,
     /// Whether the [reserved] keys are in use. The store derives this from its keys.
     reserved_keys: bool,
+}
+
+/// A further field of the encoded [`AuthState`]. That type is public, and describes what a new cluster takes over.
+#[derive(prost::Message)]
+struct BackupState {
+    #[prost(bool, tag = "6")]
+    is_encrypted: bool,
 }
 
 /// A user.
@@ -69,6 +77,7 @@ impl Default for Auth {
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
             history: 0,
+            is_backup_encrypted: false,
             reserved_keys: false,
         }
     }
@@ -88,6 +97,12 @@ impl Auth {
     /// The random id under which the backups of this cluster are stored; 0 until backups begin.
     pub fn history(&self) -> u64 {
         self.history
+    }
+
+    /// Whether the cluster's backup must not be written in clear text. A restored cluster does not inherit this.
+    #[doc(hidden)]
+    pub fn is_backup_encrypted(&self) -> bool {
+        self.is_backup_encrypted
     }
 
     /// Whether the [reserved] keys and leases are in use. No role allows reading these keys.
@@ -125,11 +140,17 @@ impl Auth {
 
     /// The state for the store and for snapshots.
     pub(crate) fn encode(&self) -> Vec<u8> {
-        self.to_proto().encode_to_vec()
+        let is_encrypted = self.is_backup_encrypted;
+        let mut bytes = self.to_proto().encode_to_vec();
+        bytes.extend(BackupState { is_encrypted }.encode_to_vec());
+        bytes
     }
 
     pub(crate) fn decode(bytes: Bytes) -> Result<Auth, prost::DecodeError> {
-        Ok(Auth::from_proto(AuthState::decode(bytes)?))
+        Ok(Auth {
+            is_backup_encrypted: BackupState::decode(&*bytes)?.is_encrypted,
+            ..Auth::from_proto(AuthState::decode(bytes)?)
+        })
     }
 
     pub(crate) fn to_proto(&self) -> AuthState {
@@ -175,6 +196,7 @@ impl Auth {
                 .map(|role| (text(&role.name), role.key_permission))
                 .collect(),
             history: state.history,
+            is_backup_encrypted: false,
             reserved_keys: false,
         };
         auth.grant_all(|_| true);

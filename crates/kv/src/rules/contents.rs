@@ -122,6 +122,7 @@ impl Kv {
         contents: &Contents,
         events: &mut dyn Iterator<Item = io::Result<Event>>,
     ) -> io::Result<()> {
-        File::create(disk, options, |file| build(file, options, contents, events))
+        let auth = Arc::new(Auth::from_proto(contents.auth.clone()));
+        File::create(disk, options, |file| build(file, options, contents, auth, events))
     }
 }

@@ -76,9 +76,9 @@ impl Kv {
         let mut kept = events
             .filter(|event| event.as_ref().map_or(true, keep))
             .map(|event| event.map_err(io::Error::other));
-        let options = self.store.options().clone();
+        let (options, auth) = (self.store.options().clone(), self.meta.auth.clone());
         self.store
-            .replace(|file| build(file, &options, &contents, &mut kept))?;
+            .replace(|file| build(file, &options, &contents, auth, &mut kept))?;
         self.load_reservation()
     }
 }

@@ -14,15 +14,15 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::{Disk, Index, LogId};
 
+use crate::auth::Auth;
 use crate::keyspace::raise_horizon;
 use crate::options::Options;
 use crate::reserved;
-use crate::rules::kv::Kv;
 use crate::rules::range::event;
-use crate::store::build::Contents;
+use crate::store::build::{Contents, build};
 use crate::store::chain::Place;
 use crate::store::checked::if_intact;
-use crate::store::file::decode_state;
+use crate::store::file::{File, decode_state};
 use crate::store::meta;
 use crate::store::readable::{Orphans, Readable};
 use crate::store::recent::Recent;
@@ -55,6 +55,7 @@ pub struct StoreLoss {
 #[derive(Debug)]
 pub struct StoreSalvage {
     contents: Contents,
+    auth: Arc<Auth>,
     /// The keys whose latest change is unreadable.
     omitted: BTreeSet<Bytes>,
     orphans: Orphans,
@@ -150,6 +151,7 @@ impl StoreSalvage {
                 leases: Vec::new(),
                 auth: meta.auth.to_proto(),
             },
+            auth: meta.auth.clone(),
             omitted: BTreeSet::new(),
             orphans: file.orphans.clone(),
             has_reserved_keys,
@@ -203,7 +205,9 @@ impl StoreSalvage {
                 let ((main, sub), Change { key, put, .. }) = row?;
                 Ok(raise_horizon(event(main, sub, key, put, None), lost_before))
             });
-        Kv::create(to, options, &self.contents, &mut events)?;
+        File::create(to, options, |file| {
+            build(file, options, &self.contents, self.auth.clone(), &mut events)
+        })?;
         // A failing disk loses more with every read.
         if StoreSalvage::inspect(from)?.loss != self.loss {
             return Err(io::Error::other("the damage has changed during the salvage"));

@@ -46,14 +46,14 @@ pub struct Contents {
 
 impl Contents {
     /// The state of a new store.
-    pub(crate) fn flushed(&self) -> Flushed {
+    fn flushed(&self, auth: Arc<Auth>) -> Flushed {
         Flushed {
             meta: Meta {
                 applied: self.applied,
                 revision: self.revision,
                 compacted: self.compacted,
                 alarms: self.alarms.iter().copied().collect(),
-                auth: Arc::new(Auth::from_proto(self.auth.clone())),
+                auth,
                 own: [None; 2],
                 dormant: None,
             },
@@ -63,10 +63,13 @@ impl Contents {
 }
 
 /// Writes contents into an empty store. `events` are its changes, in order. Returns the state of the store.
+///
+/// `auth` takes the place of [`Contents::auth`], which lacks what only an existing cluster keeps.
 pub(crate) fn build(
     file: &File,
     options: &Options,
     contents: &Contents,
+    auth: Arc<Auth>,
     events: &mut dyn Iterator<Item = io::Result<Event>>,
 ) -> io::Result<Flushed> {
     let mut builder = Builder::new(file, options)?;
@@ -79,7 +82,7 @@ pub(crate) fn build(
         builder.rows.put::<Leases>(lease.id, row);
         builder.commit_if_due()?;
     }
-    builder.finish(contents.flushed())
+    builder.finish(contents.flushed(auth))
 }
 
 /// Fills an empty store in the way of a series of flushes. It derives the table `keys` from the changes.

@@ -151,3 +151,14 @@ fn the_rows_of_other_protocols_are_never_kept_in_part() {
     let error = StoreSalvage::inspect(Arc::new(damaged)).unwrap_err();
     assert!(error.to_string().contains("ZooKeeper or Consul"), "{error}");
 }
+
+#[test]
+fn a_salvage_keeps_the_record_that_the_backup_is_encrypted() {
+    let disk = MemDisk::default();
+    let mut kv = open(&disk).unwrap();
+    let marker = Command::encryption_marker(true).encode();
+    kv.apply(LogId::new(1, 1), &marker).unwrap();
+    crate::support::jobs(&mut kv, true);
+    let (_, kv) = salvaged(&disk_of(&bytes(&disk)), &BTreeMap::new()).unwrap();
+    assert!(kv.auth().is_backup_encrypted());
+}

@@ -218,6 +218,11 @@ fn the_digest_covers_users_and_roles() {
         edit(&mut state);
         variants.add(what, |kv| kv.meta.auth = Arc::new(Auth::from_proto(state)));
     }
+    let Command::Auth(marker) = Command::encryption_marker(true) else {
+        unreachable!("a marker is encoded as a change of users");
+    };
+    let marked = Auth::from_proto(state).after(&marker.0).unwrap().unwrap();
+    variants.add("the backup's encryption", |kv| kv.meta.auth = Arc::new(marked));
 }
 
 #[test]
