@@ -221,7 +221,7 @@ fn put_address(out: &mut Vec<u8>, address: IpAddr) {
     let IpAddr::V4(address) = address.to_canonical() else {
         return put_raw(out, "address", format_args!("\"{address}\""));
     };
-    // `Display` would add 2 % to the instructions of a put.
+    // This runs for every audited request, so it avoids the formatting machinery of `Display`.
     put_name(out, "address", "");
     for (separator, octet) in b"\"...".iter().zip(address.octets()) {
         out.push(*separator);
