@@ -26,9 +26,9 @@ class Witness:
 
 
 def delete_object(bucket: ObjectStore) -> bool:
-    """The shell reports no failure, so the result is checked."""
-    bucket.shell("fs.rm /buckets/backups/witness")
-    return "total 0" in bucket.shell("fs.ls -l /buckets/backups")
+    """The shell reports no failure, so it also lists the bucket. Starting a second shell would give a member time to create a new record."""
+    words = bucket.shell("fs.rm /buckets/backups/witness\nfs.ls -l /buckets/backups").split()
+    return "total" in words and "/buckets/backups/witness" not in words
 
 
 @contextmanager
