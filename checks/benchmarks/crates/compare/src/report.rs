@@ -482,8 +482,11 @@ mod tests {
         }
         write(&tls_results(), "etcd-9.9", &dir).expect("written");
         let text = fs::read_to_string(dir.join("docs/performance.md")).expect("the page");
-        assert!(text.contains("`etcd-9.9 1`"), "{text}");
-        assert!(!text.contains("| etcd 3."), "{text}");
+        // The tables outside the markers come from other programs.
+        let generated = text.split("<!-- ").skip(1).filter(|it| !it.starts_with("end "));
+        let generated: String = generated.collect();
+        assert!(generated.contains("`etcd-9.9 1`"), "{generated}");
+        assert!(!generated.contains("etcd 3."), "{generated}");
         assert!(!dir.join("docs/performance/cpu.svg").exists());
         assert_eq!(
             Results::read(&dir.join("docs/performance/results.json")).expect("read"),
