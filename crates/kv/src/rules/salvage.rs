@@ -106,7 +106,9 @@ impl StoreSalvage {
     }
 
     fn of(file: &Readable) -> io::Result<StoreSalvage> {
-        let meta = decode_state(file.pages.get(meta::TABLE, meta::KEY)?.as_deref())?.meta;
+        let meta = decode_state(file.pages.get(meta::TABLE, meta::KEY)?.as_deref())
+            .map_err(|error| io::Error::new(error.kind(), format!("cannot read the state record: {error}")))?
+            .meta;
         if !file.pages.has(Changes::TABLE) {
             return Err(file.pages.inconsistent("the table changes is missing"));
         }

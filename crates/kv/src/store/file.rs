@@ -260,11 +260,16 @@ fn state_record(txn: &ReadTransaction) -> io::Result<Flushed> {
     decode_state(row.as_ref().map(|row| row.value()))
 }
 
-/// Decodes the state record. A missing one is damage, but one that does not decode may be of a later release.
+/// Decodes the state record. Any error is damage, except for an unknown format, which may be that of a later release.
 pub(crate) fn decode_state(row: Option<&[u8]>) -> io::Result<Flushed> {
     let row = row.ok_or_else(|| io::Error::other(DecodeError::Short("the state record")))?;
-    Flushed::decode(row, &[Format::Store, Format::ExtendedStore])
-        .map_err(|e| io::Error::new(io::ErrorKind::InvalidData, format!("state record of {FILE}: {e}")))
+    Flushed::decode(row, &[Format::Store, Format::ExtendedStore]).map_err(|error| match error {
+        DecodeError::Undefined { what: "format", .. } => io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("{FILE} has an {error}, and may be of a later release"),
+        ),
+        error => io::Error::new(io::ErrorKind::InvalidData, error),
+    })
 }
 
 /// The rows in the table `recent`.

@@ -82,3 +82,32 @@ impl Store {
         remove_if_there(&self.disk, COPY)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Kv;
+    use crate::store::file::{File, begin};
+    use crate::store::meta;
+
+    #[test]
+    fn an_undecodable_state_record_is_damage_unless_a_later_release_may_have_written_it() {
+        for (format, is_damage) in [(2, true), (3, true), (4, false)] {
+            let disk = Arc::new(MemoryDisk::default());
+            let options = Options {
+                slack_bytes: 0,
+                ..Options::default()
+            };
+            drop(Kv::open(disk.clone(), options.clone()).unwrap());
+            let file = File::open(&*disk, &options).unwrap();
+            let txn = begin(&file.db).unwrap();
+            let mut table = txn.open_table(meta::TABLE).unwrap();
+            table.insert(meta::KEY, [format; 64].as_slice()).unwrap();
+            drop(table);
+            txn.commit().unwrap();
+            drop(file);
+            let error = Kv::open_verified(disk, options).unwrap_err();
+            assert_eq!(quorate_base::Damage::of(&error).is_some(), is_damage, "{error}");
+        }
+    }
+}
