@@ -18,8 +18,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 /// In a debug build, `Vec::resize` adds one byte at a time, and the log preallocates many megabytes.
 fn resize(bytes: &mut Vec<u8>, len: usize) {
-    bytes.truncate(len);
-    bytes.extend_from_slice(&vec![0; len - bytes.len()]);
+    if cfg!(debug_assertions) {
+        bytes.truncate(len);
+        bytes.extend_from_slice(&vec![0; len - bytes.len()]);
+    } else {
+        bytes.resize(len, 0);
+    }
 }
 
 /// A directory in memory. Clones are the same directory.
