@@ -349,20 +349,21 @@ impl Node {
 
     /// When the next [`Event::Wake`] is due.
     pub fn next_deadline(&self) -> Option<Nanos> {
-        let deadlines = [
-            self.timers.next(),
-            self.proposals
-                .next_deadline()
-                .map(|deadline| deadline.max(self.now)),
-            self.reads.next_deadline(),
-            self.changes.next_deadline(),
-            self.hanging.due(&self.writes, &self.raft),
-            self.outgoing.next_deadline(),
-            self.repairs.deadline,
-            self.witness.as_ref().and_then(|client| client.deadline),
-        ];
-        // This runs in every turn of the driver. Consuming the array by value takes ten times the instructions.
-        deadlines.iter().flatten().min().copied()
+        // This runs in every turn of the driver. The minimum of an array of options takes several times the instructions.
+        let mut next = self.timers.next();
+        let mut include = |deadline: Option<Nanos>| {
+            if let Some(deadline) = deadline {
+                next = Some(next.map_or(deadline, |next| next.min(deadline)));
+            }
+        };
+        include(self.proposals.next_deadline().map(|at| at.max(self.now)));
+        include(self.reads.next_deadline());
+        include(self.changes.next_deadline());
+        include(self.hanging.due(&self.writes, &self.raft));
+        include(self.outgoing.next_deadline());
+        include(self.repairs.deadline);
+        include(self.witness.as_ref().and_then(|client| client.deadline));
+        next
     }
 
     /// Whether this node cannot catch up because its disk has no room for the leader's snapshot.
