@@ -63,6 +63,12 @@ pub(crate) trait Row: OnDisk {
 
     /// Appends the key's bytes. They sort like the keys.
     fn put_key(key: &Self::Key, out: &mut Vec<u8>);
+    /// Calls `read` with the key's bytes. The tables that every read uses do this without an allocation.
+    fn with_key<T>(key: &Self::Key, read: impl FnOnce(&[u8]) -> T) -> T {
+        let mut bytes = Vec::with_capacity(64);
+        Self::put_key(key, &mut bytes);
+        read(&bytes)
+    }
     /// Decodes a key from all of `bytes`.
     fn get_key(bytes: &[u8]) -> Result<Self::Key, DecodeError>;
     /// Appends the value's bytes.
@@ -257,6 +263,10 @@ impl Row for Keys {
         out.extend_from_slice(key);
     }
 
+    fn with_key<T>(key: &Bytes, read: impl FnOnce(&[u8]) -> T) -> T {
+        read(key)
+    }
+
     fn get_key(bytes: &[u8]) -> Result<Bytes, DecodeError> {
         Ok(Bytes::copy_from_slice(bytes))
     }
@@ -329,9 +339,16 @@ impl Row for Changes {
     type Key = Place;
     type Value = Change;
 
-    fn put_key((main, sub): &(i64, u32), out: &mut Vec<u8>) {
-        put_ordered(*main, out);
+    fn put_key(place: &Place, out: &mut Vec<u8>) {
+        Self::with_key(place, |bytes| out.extend_from_slice(bytes));
+    }
+
+    fn with_key<T>((main, sub): &Place, read: impl FnOnce(&[u8]) -> T) -> T {
+        let mut bytes = [0; 12];
+        let mut out = &mut bytes[..];
+        put_ordered(*main, &mut out);
         out.put_u32(*sub);
+        read(&bytes)
     }
 
     fn get_key(bytes: &[u8]) -> Result<(i64, u32), DecodeError> {
@@ -580,7 +597,7 @@ impl Row for Attached {
 }
 
 /// Appends a signed number as bytes that sort like it: big-endian with the sign flipped.
-pub(crate) fn put_ordered(n: i64, out: &mut Vec<u8>) {
+pub(crate) fn put_ordered(n: i64, out: &mut impl BufMut) {
     out.put_u64(n as u64 ^ 1 << 63);
 }
 

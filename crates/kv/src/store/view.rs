@@ -210,13 +210,13 @@ impl View {
         key: &R::Key,
         read: impl FnOnce(&[u8]) -> Result<T, ReadError>,
     ) -> Result<Option<T>, ReadError> {
-        let mut bytes = Vec::with_capacity(64);
-        R::put_key(key, &mut bytes);
-        if let Some(value) = self.recent::<R>().and_then(|recent| recent.get(&bytes)) {
-            return read(value).map(Some);
-        }
-        let row = self.get_raw(self.table::<R>(), &bytes)?;
-        row.map(|value| read(value.value())).transpose()
+        R::with_key(key, |bytes| {
+            if let Some(value) = self.recent::<R>().and_then(|recent| recent.get(bytes)) {
+                return read(value).map(Some);
+            }
+            let row = self.get_raw(self.table::<R>(), bytes)?;
+            row.map(|value| read(value.value())).transpose()
+        })
     }
 
     /// The version that the row of `changes` at `place` contains; `None` for a deletion.
