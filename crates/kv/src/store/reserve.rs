@@ -39,6 +39,15 @@ struct State {
     len: u64,
     /// The last attempt to grow found the disk full, or a flush has used a part of the reserve since.
     depleted: bool,
+    /// The disk has refused a write since it last counted as having space. `depleted` can be much older, since not
+    /// every job tries to grow the reserve.
+    was_refused: bool,
+}
+
+impl State {
+    fn disk_is_full(&mut self) {
+        (self.depleted, self.was_refused) = (true, true);
+    }
 }
 
 impl Reserve {
@@ -54,7 +63,10 @@ impl Reserve {
         Ok(Reserve {
             disk,
             max: slack.min(flush.saturating_mul(MAX_PAGE_RATIO)),
-            state: Mutex::new(State { len, depleted: false }),
+            state: Mutex::new(State {
+                len,
+                ..State::default()
+            }),
         })
     }
 
@@ -64,7 +76,7 @@ impl Reserve {
         if state.len == 0 {
             return Ok(false);
         }
-        state.depleted = true;
+        state.disk_is_full();
         let left = state.len.saturating_sub(bytes.next_multiple_of(STEP).max(STEP));
         self.cut(&mut state, left)?;
         Ok(true)
@@ -99,14 +111,15 @@ impl Reserve {
         if !shrink_only {
             self.fill(&mut state, wanted)?;
         }
-        Ok(!state.depleted || state.len >= wanted / 2)
+        state.was_refused &= state.len < wanted / 2;
+        Ok(!state.was_refused)
     }
 
     fn fill(&self, state: &mut State, wanted: u64) -> io::Result<()> {
         if state.len < wanted {
             let file = match self.disk.open(FILE, true) {
                 Err(error) if is_full(&error) => {
-                    state.depleted = true;
+                    state.disk_is_full();
                     return Ok(());
                 }
                 file => file?,
@@ -117,7 +130,7 @@ impl Reserve {
                     Ok(true) => file.sync()?,
                     Ok(false) => {}
                     Err(error) if is_full(&error) => {
-                        state.depleted = true;
+                        state.disk_is_full();
                         return file.set_len(state.len);
                     }
                     Err(error) => return Err(error),
@@ -185,4 +198,53 @@ fn replace_zeros(file: &dyn DiskFile) -> io::Result<u64> {
         }
     }
     Ok(len)
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::disk::MemDisk;
+
+    use super::*;
+
+    /// A reserve on a disk with room for three steps.
+    fn on_a_small_disk() -> (MemDisk, Reserve) {
+        let disk = MemDisk::default();
+        disk.set_capacity(Some(3 * STEP as usize + 1000));
+        let reserve = Reserve::open(RecordingDisk::new(disk.shared()), u64::MAX, u64::MAX).unwrap();
+        (disk, reserve)
+    }
+
+    /// Whether the disk has space, for a store of this many steps. It wants a quarter more than that.
+    fn has_space(reserve: &Reserve, steps: u64, shrink_only: bool) -> bool {
+        reserve.keep(steps * STEP, steps * STEP, shrink_only).unwrap()
+    }
+
+    #[test]
+    fn an_earlier_failure_to_grow_does_not_make_the_disk_full_when_the_store_grows() {
+        for shrink_only in [true, false] {
+            let (disk, reserve) = on_a_small_disk();
+            assert!(has_space(&reserve, 4, false) && reserve.is_depleted());
+            disk.set_capacity(None);
+            assert!(has_space(&reserve, 48, shrink_only), "shrink_only: {shrink_only}");
+        }
+    }
+
+    #[test]
+    fn a_full_disk_stays_full_until_half_of_the_reserve_is_back() {
+        let (disk, reserve) = on_a_small_disk();
+        assert!(has_space(&reserve, 4, false));
+        assert!(!has_space(&reserve, 48, false));
+        disk.set_capacity(None);
+        assert!(!has_space(&reserve, 48, true));
+        assert!(!has_space(&reserve, 48, false), "23 of 60 steps");
+        assert!(has_space(&reserve, 48, false));
+    }
+
+    #[test]
+    fn the_disk_is_full_once_a_flush_has_used_half_of_the_reserve() {
+        let (_, reserve) = on_a_small_disk();
+        assert!(has_space(&reserve, 4, false));
+        assert!(reserve.release(STEP).unwrap());
+        assert!(!has_space(&reserve, 4, true));
+    }
 }
