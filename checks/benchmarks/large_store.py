@@ -415,7 +415,7 @@ def measure_memory(run: Run) -> None:
             run.fault(f"50,000 keys: failed requests: {report['errors']}")
         settle(*cluster.members)
         pid = leader_of(cluster).process.pid
-        # The suite's headline is the anonymous memory. The rest is mapped files: the program, and etcd's database.
+        # Resident memory also includes mapped files: the program, and etcd's database.
         run.add("50,000 keys: anonymous memory of the leader, MiB", memory_mib(pid, "RssAnon"), "≤ 1")
         run.add("50,000 keys: resident memory of the leader, MiB", memory_mib(pid, "VmRSS"), "≤ 1")
 

@@ -172,9 +172,9 @@ pub fn all() -> Vec<Goal> {
             0.4,
         ),
         less(
-            "leader's own memory in the filled cluster",
+            "leader's resident memory in the filled cluster",
             "filled",
-            "leader_anonymous_bytes",
+            "leader_resident_bytes",
             Mebibytes,
             0.4,
             0.2,

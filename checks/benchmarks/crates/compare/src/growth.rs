@@ -61,9 +61,10 @@ fn one(bench: &mut Bench, system: &System, keys: u64, puts: u64) -> Result<()> {
             ..Load::new(Operation::Put, Amount::Total(puts))
         };
         let sample = sweep::sample(bench, &mut cluster, "growth", wanted as f64, &load)?;
-        let memory = cluster.memory(0)?.anonymous;
+        let memory = cluster.memory(0)?;
         cpu.extend(sample.figures.get("server_cpu_us").copied());
-        bench.add(sample.with("anonymous_bytes", memory));
+        let sample = sample.with("anonymous_bytes", memory.anonymous);
+        bench.add(sample.with("resident_bytes", memory.resident));
         count(bench, &mut cluster, wanted.min(MAX_COUNTED))?;
         bench.save()?;
     }
@@ -112,7 +113,7 @@ pub fn table(results: &Results, peer: &str) -> Table {
         "op/s",
         "p50 ms",
         "p99 ms",
-        "anonymous memory per member, MiB",
+        "resident memory per member, MiB",
     ]);
     for (keys, _) in results.line(QUORATE, "growth", "server_cpu_us") {
         let at = results.at(keys);
@@ -130,7 +131,7 @@ pub fn table(results: &Results, peer: &str) -> Table {
                 cell("throughput"),
                 cell("p50_ms"),
                 cell("p99_ms"),
-                at.cell(system, "growth", "anonymous_bytes", f64::from(1 << 20)),
+                at.cell(system, "growth", "resident_bytes", f64::from(1 << 20)),
             ]);
         }
     }

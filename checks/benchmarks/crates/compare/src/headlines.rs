@@ -52,15 +52,15 @@ const DETAILS: &[Row] = &[
     Row::new("Server CPU per event, 100 watchers, µs", "watch", "server_cpu_us"),
     Row::new("50,000 keys: restart of one member, ms", "restart-one", "ms"),
     Row::new(
-        "50,000 keys: memory of the leader, MiB",
+        "50,000 keys: resident memory of the leader, MiB",
         "filled",
-        "leader_anonymous_bytes",
+        "leader_resident_bytes",
     )
     .in_mib(),
     Row::new(
-        "10 million keys: memory per member, MiB",
+        "10 million keys: resident memory per member, MiB",
         "growth",
-        "anonymous_bytes",
+        "resident_bytes",
     )
     .at(10_000_000.0)
     .in_mib(),
