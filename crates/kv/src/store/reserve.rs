@@ -39,13 +39,13 @@ struct State {
     len: u64,
     /// The last attempt to grow found the disk full, or a flush has used a part of the reserve since.
     depleted: bool,
-    /// The disk has refused a write since it last counted as having space. `depleted` can be much older, since not
-    /// every job tries to grow the reserve.
+    /// The disk has refused a write, and the reserve has been below half of its wanted size ever since. The disk counts
+    /// as full while this is set. `depleted` cannot serve for that: it stays set until the whole reserve is back.
     was_refused: bool,
 }
 
 impl State {
-    fn disk_is_full(&mut self) {
+    fn record_refusal(&mut self) {
         (self.depleted, self.was_refused) = (true, true);
     }
 }
@@ -76,7 +76,7 @@ impl Reserve {
         if state.len == 0 {
             return Ok(false);
         }
-        state.disk_is_full();
+        state.record_refusal();
         let left = state.len.saturating_sub(bytes.next_multiple_of(STEP).max(STEP));
         self.cut(&mut state, left)?;
         Ok(true)
@@ -111,6 +111,7 @@ impl Reserve {
         if !shrink_only {
             self.fill(&mut state, wanted)?;
         }
+        // Half of the reserve ends the full state. Only a new refusal starts it again, even if `wanted` grows.
         state.was_refused &= state.len < wanted / 2;
         Ok(!state.was_refused)
     }
@@ -119,7 +120,7 @@ impl Reserve {
         if state.len < wanted {
             let file = match self.disk.open(FILE, true) {
                 Err(error) if is_full(&error) => {
-                    state.disk_is_full();
+                    state.record_refusal();
                     return Ok(());
                 }
                 file => file?,
@@ -130,7 +131,7 @@ impl Reserve {
                     Ok(true) => file.sync()?,
                     Ok(false) => {}
                     Err(error) if is_full(&error) => {
-                        state.disk_is_full();
+                        state.record_refusal();
                         return file.set_len(state.len);
                     }
                     Err(error) => return Err(error),
@@ -241,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_disk_is_full_once_a_flush_has_used_half_of_the_reserve() {
+    fn the_record_refusal_once_a_flush_has_used_half_of_the_reserve() {
         let (_, reserve) = on_a_small_disk();
         assert!(has_space(&reserve, 4, false));
         assert!(reserve.release(STEP).unwrap());
