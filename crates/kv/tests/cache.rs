@@ -147,3 +147,27 @@ fn the_release_survives_a_crash_or_a_full_disk_at_any_call() {
         }
     }
 }
+
+#[test]
+fn after_a_failed_release_reads_are_right_or_report_the_error_of_the_disk() {
+    let (disk, mut kv) = filled();
+    let (keys, hash) = (kv.range(&all_keys()).unwrap(), kv.hash().unwrap());
+    let before = disk.looks();
+    drop(kv.job(true));
+    let (looks, mut failed_reads) = (disk.looks() - before, 0);
+    for look in 0..looks {
+        let (disk, mut kv) = filled();
+        disk.fail_look_at(look, ErrorKind::TimedOut);
+        let job = kv.job(true).unwrap();
+        let results = [
+            kv.range(&all_keys()).map(|found| assert_eq!(found, keys)),
+            kv.hash().map(|found| assert_eq!(found, hash)),
+        ];
+        let cause = job().unwrap_err().to_string();
+        for error in results.into_iter().filter_map(Result::err) {
+            assert_eq!(error, Error::Storage(cause.clone()), "look {look}");
+            failed_reads += 1;
+        }
+    }
+    assert!(failed_reads > 0);
+}

@@ -27,7 +27,7 @@ const MAX_FILE_BYTES: u64 = 512 << 20;
 
 impl Store {
     /// Reopens the database if that is worthwhile and nobody else uses it. Returns whether it did: the next job must
-    /// then drain the backend. After an error, the store must start no further job.
+    /// then drain the backend. After an error, the store must start no further job, and reads may fail with that error.
     pub(super) fn release_cache(&mut self) -> io::Result<bool> {
         // The cache may have the only intact copy of a damaged page.
         if self.shared.is_suspect.load(Relaxed)
@@ -37,7 +37,7 @@ impl Store {
             return Ok(false);
         }
         let pins = &self.shared.pins;
-        pins.detached(&mut self.file, &mut self.view, |file, view| {
+        let reopened = pins.detached(&mut self.file, &mut self.view, |file, view| {
             let txn = Arc::get_mut(view).and_then(|view| Arc::get_mut(&mut view.txn));
             let (Some(_), Some(db)) = (txn, Arc::get_mut(&mut file.db)) else {
                 return Ok(false);
@@ -50,7 +50,8 @@ impl Store {
             new.inherit_counts(view, None);
             *view = Arc::new(new);
             Ok(true)
-        })
+        });
+        reopened.inspect_err(|error| self.file.backend.damage().record_failed_reopen(error))
     }
 
     fn is_cache_worth_releasing(&self) -> io::Result<bool> {

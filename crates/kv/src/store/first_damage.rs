@@ -21,12 +21,16 @@ pub(crate) struct FirstDamage(Arc<Record>);
 struct Record {
     file: String,
     damage: OnceLock<Damage>,
+    failed_reopen: OnceLock<io::Error>,
 }
 
 impl FirstDamage {
     pub(crate) fn new(file: &str) -> FirstDamage {
-        let (file, damage) = (file.to_owned(), OnceLock::new());
-        FirstDamage(Arc::new(Record { file, damage }))
+        FirstDamage(Arc::new(Record {
+            file: file.to_owned(),
+            damage: OnceLock::new(),
+            failed_reopen: OnceLock::new(),
+        }))
     }
 
     pub(crate) fn get(&self) -> Option<&Damage> {
@@ -43,6 +47,19 @@ impl FirstDamage {
     /// The same for damage at an unknown place.
     pub(crate) fn record(&self, why: impl ToString) -> &Damage {
         self.record_at(0..0, why)
+    }
+
+    /// Records why the database is closed although the store is still in use.
+    #[cold]
+    pub(crate) fn record_failed_reopen(&self, error: &io::Error) {
+        self.0.failed_reopen.get_or_init(|| copy_of(error));
+    }
+
+    /// The error for a read of the closed database. redb's own would be taken for a shutdown, and hide the cause.
+    #[cold]
+    pub(crate) fn why_closed(&self) -> io::Error {
+        let cause = self.0.failed_reopen.get();
+        cause.map_or_else(|| io::Error::other(redb::Error::DatabaseClosed), copy_of)
     }
 
     /// Runs code that has redb interpret the file. If that fails because of damage, the error is a [`Damage`].
@@ -64,7 +81,7 @@ impl FirstDamage {
     #[cold]
     pub(crate) fn explain(&self, error: io::Error) -> io::Error {
         use redb::Error::{
-            Corrupted, LockPoisoned, TableDoesNotExist, TableIsMultimap, TableTypeMismatch,
+            Corrupted, DatabaseClosed, LockPoisoned, TableDoesNotExist, TableIsMultimap, TableTypeMismatch,
             TypeDefinitionChanged,
         };
         if let Some(inner) = error.get_ref() {
@@ -80,10 +97,16 @@ impl FirstDamage {
             ) = inner.downcast_ref()
             {
                 self.record(inner);
+            } else if matches!(inner.downcast_ref(), Some(DatabaseClosed)) && self.get().is_none() {
+                return self.why_closed();
             }
         }
         self.get().map_or(error, damage_error)
     }
+}
+
+fn copy_of(error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), error.to_string())
 }
 
 /// The message of a caught panic.

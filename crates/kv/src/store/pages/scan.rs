@@ -86,7 +86,7 @@ impl Committed {
     fn read(&self, blocks: Range<u64>) -> io::Result<Bytes> {
         // Nothing pins the pages of a closed database.
         if self.open.strong_count() == 0 {
-            return Err(engine(redb::Error::DatabaseClosed));
+            return Err(self.backend.damage().why_closed());
         }
         let mut bytes = vec![0; ((blocks.end - blocks.start) * BLOCK) as usize];
         self.backend.read(blocks.start * BLOCK, &mut bytes)?;
