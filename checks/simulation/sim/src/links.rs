@@ -320,7 +320,12 @@ impl World {
             Event::LinkDown(member)
         };
         self.offer(id, event)?;
-        if !up {
+        if !up && self.net.is_up((id, peer)) {
+            // The next connection has overtaken this news. A real transport dials only after it has reported the
+            // loss, so its last report is always the link's state.
+            let (pair, run) = ((id, peer), self.hosts[&id].run);
+            self.after(0, Happening::LinkNews { pair, run, up: true });
+        } else if !up {
             self.find_gone((id, peer));
         }
         Ok(())
