@@ -269,7 +269,9 @@ async fn a_diverged_member_is_repaired_but_all_stop_without_a_majority() {
     let mut cluster = Cluster::start(3, true).await;
     commit(cluster.node(1), &[b'w', 2]).await.unwrap();
     assert_eq!(cluster.repaired(2, 1).await.damage.kind(), DamageKind::Diverged);
-    assert!(cluster.file(2, "checkpoint.outvoted-1").exists());
+    let kept = fs::read(cluster.file(2, "checkpoint.outvoted-1")).unwrap();
+    let kept = u64::from_le_bytes(*kept.last_chunk().unwrap());
+    assert!(kept >= 1000, "the kept state lacks the miscount: {kept}");
     cluster.finish().await;
 
     cluster = Cluster::start(3, true).await;

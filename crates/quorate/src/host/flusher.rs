@@ -31,8 +31,8 @@ pub(crate) enum FlushOp<S> {
         at: LogId,
         /// What becomes of the old state.
         disposal: Disposal,
-        /// If the machine is damaged: the feature level, and the digest that its new state must have.
-        repair: Option<(u32, u64)>,
+        /// Set if the machine is damaged.
+        repair: Option<Rebuild>,
     },
     /// See [`StateDisk::retire_damaged`].
     Retire { disposal: Disposal, was_missing: bool },
@@ -42,6 +42,16 @@ pub(crate) enum FlushOp<S> {
     Ledger(Ledger),
     /// Records whether the state of one of many groups is disputed.
     Dispute(bool),
+}
+
+/// How to rebuild a damaged machine.
+pub(crate) struct Rebuild {
+    /// The feature level of the new state.
+    pub level: u32,
+    /// The digest that the new state must have.
+    pub expected: u64,
+    /// The old state is intact, and the part that was outvoted may be only in memory.
+    pub flushes_first: bool,
 }
 
 /// The result of an operation.
@@ -152,9 +162,9 @@ async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &
             disposal,
             repair,
         } => {
-            if let Some((level, expected)) = repair {
+            if let Some(repair) = repair {
                 // The machine holds on to its damaged state until the repair has ended.
-                return rebuild(machine, (at, level), (expected, disposal == Disposal::Keep), disk);
+                return rebuild(machine, at, repair, disposal == Disposal::Keep, disk);
             }
             let restore = async {
                 if disk.is_replica() && disposal == Disposal::Keep {
@@ -220,10 +230,18 @@ fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> 
 
 fn rebuild<S: StateMachine>(
     mut machine: Box<S>,
-    (at, level): (LogId, u32),
-    (expected, keeps_damaged): (u64, bool),
+    at: LogId,
+    Rebuild {
+        level,
+        expected,
+        flushes_first,
+    }: Rebuild,
+    keeps_damaged: bool,
     disk: &StateDisk,
 ) -> Flushed<S> {
+    if flushes_first && let Err(error) = flush(&mut *machine) {
+        return Flushed::Failed(Fatal::Machine(format!("saving the outvoted state: {error}")));
+    }
     // On a full disk the node gets the machine back, so that it reports that and frees the staging file.
     let rebuilt = quorate_node::staging::restore(disk, |staged| {
         if keeps_damaged && disk.is_replica() {

@@ -7,6 +7,16 @@ async fn repair_of(hosts: &Hosts, host: NodeId, group: GroupId) -> Repair {
     found(|| replica.repair_status().last).await
 }
 
+/// The state that [`Fault::Diverges`] has produced on `A` must be in a file for the operator.
+fn assert_diverged_state_is_kept(hosts: &Hosts) {
+    let mut names = hosts.files(A, HASHED).into_iter();
+    let name = names.find(|name| name.ends_with("outvoted-1"));
+    let name = name.expect("the state is kept");
+    let (file, mut last) = (hosts.sites[&A].disk.open(&name, false).unwrap(), [0; 8]);
+    file.read_at(file.len().unwrap() - 8, &mut last).unwrap();
+    assert_eq!(last, u64::MAX.to_le_bytes());
+}
+
 #[tokio::test]
 async fn a_diverged_replica_is_rebuilt() {
     let hosts = Hosts::start(&THREE).await;
@@ -19,6 +29,7 @@ async fn a_diverged_replica_is_rebuilt() {
         "{repair:?}"
     );
     assert_eq!(hosts.read(A, HASHED).await, [1]);
+    assert_diverged_state_is_kept(&hosts);
     hosts.rest(&[1, 0, 0]).await;
 }
 
@@ -127,8 +138,5 @@ async fn a_disputed_state_survives_a_snapshot_and_the_removal_of_its_replica() {
     .await;
     hosts.stop(A).await;
     hosts.restart(A).await;
-    let name = hosts.files(A, HASHED).pop().expect("the state is kept");
-    let (file, mut last) = (hosts.sites[&A].disk.open(&name, false).unwrap(), [0; 8]);
-    file.read_at(file.len().unwrap() - 8, &mut last).unwrap();
-    assert_eq!(last, u64::MAX.to_le_bytes());
+    assert_diverged_state_is_kept(&hosts);
 }

@@ -29,7 +29,7 @@ use crate::group::handle::Shared;
 use crate::group::inbox::{CheckpointReply, Done, ReadFn};
 use crate::group::status::Space;
 use crate::host::executor::{Placement, Spawner};
-use crate::host::flusher::{FlushOp, Flusher};
+use crate::host::flusher::{FlushOp, Flusher, Rebuild};
 use crate::host::pool::Lane;
 
 use crate::host::work::{Report, catch_panic};
@@ -106,6 +106,8 @@ pub(crate) struct MachineHost<S: StateMachine> {
     refuses_reads: bool,
     /// The next slice tells it that the repair has ended.
     is_repaired: bool,
+    /// See [`Rebuild::flushes_first`]. Only the first attempt does that, since it may leave any state behind.
+    pub(super) flushes_before_rebuild: bool,
     context: Arc<Context<S>>,
     placement: Placement,
     /// When the next slice is due, even if it has nothing to apply or read.
@@ -151,6 +153,7 @@ impl<S: StateMachine> MachineHost<S> {
             opens: Vec::new(),
             refuses_reads: false,
             is_repaired: false,
+            flushes_before_rebuild: false,
             context: Arc::new(Context {
                 reads: ReadQueue::new(),
                 log: shared.log.clone(),
@@ -437,7 +440,11 @@ impl<S: StateMachine> MachineHost<S> {
             machine,
             at,
             disposal,
-            repair: Some((level, expected)),
+            repair: Some(Rebuild {
+                level,
+                expected,
+                flushes_first: std::mem::take(&mut self.flushes_before_rebuild),
+            }),
         });
     }
 

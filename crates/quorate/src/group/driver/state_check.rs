@@ -178,7 +178,7 @@ impl<S: StateMachine> Driver<S> {
             return Err(self.beyond_repair(Damage::new(DamageKind::Diverged, why), ""));
         }
         self.again = true;
-        self.take_damage(Damage::new(DamageKind::Diverged, why))?;
+        self.take_divergence(why)?;
         self.hashes = StateHashes::default();
         Ok(())
     }
