@@ -64,6 +64,8 @@ impl StateHashes {
     /// Compares a peer's hash now or later. Returns whether the peer has begun to differ.
     pub fn compare(&mut self, peer: NodeId, index: Index, hash: u64) -> bool {
         match self.own(index) {
+            // An agreement before the difference says nothing about it.
+            Some(own) if own == hash && self.differing.get(&peer).is_some_and(|at| index < *at) => {}
             Some(own) if own == hash => {
                 self.others.remove(&peer);
                 self.differing.remove(&peer);
@@ -222,6 +224,19 @@ mod tests {
             "a snapshot has repaired it"
         );
         assert_eq!(hashes.outvoted_by(&config), None);
+    }
+
+    /// A peer that replays its log, or answers an old request, sends such a hash.
+    #[test]
+    fn an_equal_hash_from_before_a_difference_does_not_end_it() {
+        let mut hashes = StateHashes::default();
+        hashes.record(Index(4), 1);
+        hashes.record(Index(8), 2);
+        assert!(hashes.compare(PEERS[0], Index(8), 3));
+        hashes.compare(PEERS[0], Index(4), 1);
+        assert_eq!(hashes.differing().get(&PEERS[0]), Some(&Index(8)));
+        hashes.compare(PEERS[0], Index(8), 2);
+        assert!(hashes.differing().is_empty());
     }
 
     #[test]
