@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_record_refusal_once_a_flush_has_used_half_of_the_reserve() {
+    fn the_disk_is_full_once_a_flush_has_used_half_of_the_reserve() {
         let (_, reserve) = on_a_small_disk();
         assert!(has_space(&reserve, 4, false));
         assert!(reserve.release(STEP).unwrap());
