@@ -426,6 +426,7 @@ impl<S: StateMachine> Driver<S> {
                 self.rebuilt(now, machine, at, outcome)
             }
             Done::Flushed(Flushed::NotRestored { machine, damage }) => {
+                self.machine.flushes_before_rebuild = false;
                 self.take_damage(damage)?;
                 self.machine.rebuilt(machine, None);
             }
