@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{Damage, DamageKind, Index, Repair};
+use quorate::{Audit, Damage, DamageKind, Index, Repair};
 use quorate_base::NodeId;
 use quorate_replica::{Jwt, JwtOptions};
 use quorate_server::{ConsulPort, Server};
@@ -150,7 +150,11 @@ impl Cluster {
             Fault::Snapshot => self.network.isolate(Some(peer_address(member))),
             Fault::Repair => {
                 // A repair needs independent copies, and a state from a snapshot is one only after a comparison.
-                eventually(async || node.compare_states().await.is_ok()).await;
+                // Each member runs its own, since the isolation could drop another member's message with the result.
+                let confirms_all = |audit: Audit| audit.confirmed.len() == MEMBERS;
+                for each in (0..MEMBERS).map(|each| self.member(each).server.node()) {
+                    eventually(async || each.compare_states().await.is_ok_and(confirms_all)).await;
+                }
                 self.network.isolate(Some(peer_address(member)));
                 node.report_damage(Damage::new(DamageKind::Diverged, "a test"));
             }
