@@ -1,4 +1,5 @@
 //! Decides which failures mean that a file is damaged, and records the first one for all users of that file.
+//! They also share the cause of a failed reopen, which ends the file's use although it is not damage.
 //!
 //! A wrong checksum is only one symptom. If wrong pages were written under valid checksums, redb may panic, a row may
 //! not decode, or one table may contradict another. A closed file or a failed write is not damage.
