@@ -23,12 +23,13 @@ const ADD: &[u8] = b"a";
 /// Adds the ID of the member that applies it.
 const ADD_OWN_ID: &[u8] = b"i";
 
-/// A counter. The command `[b'f', n]` fails on member `n`, and `[b'w', n]` makes it miscount.
+/// A counter. The command `[b'w', n]` makes member `n` miscount. After `[b'f', n]` it also fails as corrupt, and after
+/// `[b'd', n]` as diverged.
 #[derive(Default)]
 struct Counter {
     member: u8,
     value: u64,
-    has_failed: bool,
+    failure: Option<Damage>,
     has_hash: bool,
     has_lossy_load: Arc<AtomicBool>,
     is_disk_full: Arc<AtomicBool>,
@@ -38,10 +39,14 @@ impl State for Counter {
     type Output = u64;
 
     fn apply(&mut self, _: LogId, command: &Bytes) -> u64 {
-        self.has_failed |= command[..] == [b'f', self.member];
+        if command[..] == [b'f', self.member] {
+            self.failure = Some(corrupt());
+        } else if command[..] == [b'd', self.member] {
+            self.failure = Some(Damage::new(DamageKind::Diverged, "wrong sum"));
+        }
         self.value += match &command[..] {
             ADD_OWN_ID => self.member.into(),
-            [b'f' | b'w', member] if *member == self.member => 1000,
+            [b'd' | b'f' | b'w', member] if *member == self.member => 1000,
             _ => 1,
         };
         self.value
@@ -61,12 +66,12 @@ impl State for Counter {
         } else {
             value
         };
-        self.has_failed = false;
+        self.failure = None;
         Ok(())
     }
 
     fn failure(&mut self) -> Option<io::Error> {
-        self.has_failed.then(|| corrupt().into())
+        self.failure.clone().map(Into::into)
     }
 
     fn state_hash(&self) -> Option<u64> {
@@ -184,6 +189,18 @@ impl Cluster {
         repair
     }
 
+    /// The highest counter among the member's outvoted states. A spare is kept along with them.
+    fn outvoted_value(&self, id: u8) -> u64 {
+        let files = (1..).map_while(|n| fs::read(self.file(id, &format!("checkpoint.outvoted-{n}"))).ok());
+        let values = files.map(|bytes| u64::from_le_bytes(*bytes.last_chunk().unwrap()));
+        values.max().expect("a state is kept")
+    }
+
+    fn assert_miscount_is_kept(&self, id: u8) {
+        let kept = self.outvoted_value(id);
+        assert!(kept >= 1000, "the kept state lacks the miscount: {kept}");
+    }
+
     async fn failure(&mut self, id: u8) -> String {
         match fate(self.members.remove(&id).unwrap().1).await {
             Fatal::Machine(why) => why,
@@ -269,9 +286,7 @@ async fn a_diverged_member_is_repaired_but_all_stop_without_a_majority() {
     let mut cluster = Cluster::start(3, true).await;
     commit(cluster.node(1), &[b'w', 2]).await.unwrap();
     assert_eq!(cluster.repaired(2, 1).await.damage.kind(), DamageKind::Diverged);
-    let kept = fs::read(cluster.file(2, "checkpoint.outvoted-1")).unwrap();
-    let kept = u64::from_le_bytes(*kept.last_chunk().unwrap());
-    assert!(kept >= 1000, "the kept state lacks the miscount: {kept}");
+    cluster.assert_miscount_is_kept(2);
     cluster.finish().await;
 
     cluster = Cluster::start(3, true).await;

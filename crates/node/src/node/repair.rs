@@ -81,7 +81,7 @@ impl Node {
         self.repairs.target.as_ref()?.progress()
     }
 
-    /// Whether the state machine waits to be rebuilt. The driver must not call it, not even for a job.
+    /// Whether the state machine waits to be rebuilt. It gets no entries, and jobs only to save an outvoted state.
     pub fn is_machine_stopped(&self) -> bool {
         self.applier.is_stopped()
     }

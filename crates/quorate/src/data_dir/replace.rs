@@ -176,11 +176,12 @@ impl StateDisk {
         }
     }
 
-    /// Prepares for [`StateMachine::restore`].
+    /// Prepares for [`StateMachine::restore`]. Fails while the disk has no space to save a disputed state.
     pub(crate) fn replace(
         &self,
         machine: &mut impl StateMachine,
         disposal: Disposal,
+        is_damaged: bool,
     ) -> io::Result<Replacement<'_>> {
         let files = self.disk.list()?;
         let becomes_spare = if self.is_replica() {
@@ -190,9 +191,14 @@ impl StateDisk {
             STATES.iter().any(|names| has(&files, names.current))
         };
         *lock(&self.own.is_expendable) = !has(&files, CHECKPOINT);
-        // A disputed state may have no file yet.
-        if self.keeps(disposal) || becomes_spare {
-            flush(machine)?;
+        if is_damaged {
+            // It takes no further job.
+        } else if self.keeps(disposal) {
+            // A disputed state may have no file yet.
+            flush_disputed(machine)?;
+        } else if becomes_spare && !machine.waits_for_room() {
+            // A spare gives way to a need for space, so it may be incomplete.
+            flush_outgoing(machine)?;
         }
         let outgoing = if machine.applied() == LogId::ZERO {
             Outgoing::Blank
@@ -482,19 +488,44 @@ fn has(files: &[String], name: &str) -> bool {
     files.iter().any(|file| file == name)
 }
 
-/// Writes what the machine has only in memory, since the snapshot has replaced those entries in the log.
-pub(crate) fn flush(machine: &mut impl StateMachine) -> io::Result<()> {
+/// Writes what the machine has only in memory. Returns false if that must be repeated, as on a full disk.
+pub(crate) fn flush<S: StateMachine>(machine: &mut S) -> io::Result<bool> {
+    let is_durable = |machine: &S| machine.durable() >= machine.applied().index;
+    let mut has_jobs = false;
     for _ in 0..MAX_FLUSH_JOBS {
-        if machine.durable() >= machine.applied().index || machine.waits_for_room() {
+        if is_durable(machine) {
             break;
         }
-        match machine.job(true).map_or(Ok(()), |job| job()) {
-            // Neither keeps the snapshot from replacing this state.
-            Err(error) if is_full(&error) || Damage::of(&error).is_some() => break,
-            done => done?,
+        if let Some(job) = machine.job(true) {
+            has_jobs = true;
+            job()?;
+        }
+        if machine.waits_for_room() {
+            return Ok(is_durable(machine));
         }
     }
-    Ok(())
+    // A machine without jobs never saves its state.
+    Ok(is_durable(machine) || !has_jobs)
+}
+
+/// Flushes a state before a snapshot replaces it, since the log no longer has its entries. A failed job is not
+/// repeated, and neither damage nor a full disk as its cause keeps the snapshot from replacing the state.
+fn flush_outgoing(machine: &mut impl StateMachine) -> io::Result<bool> {
+    match flush(machine) {
+        Err(error) if is_full(&error) || Damage::of(&error).is_some() => Ok(true),
+        done => done,
+    }
+}
+
+/// Like [`flush_outgoing`], for a state that may be the only right one. Its replacement must wait for disk space.
+pub(crate) fn flush_disputed(machine: &mut impl StateMachine) -> io::Result<()> {
+    // No later command will free space, so the flush must not wait for one.
+    machine.log_is_out_of_room(true);
+    if flush_outgoing(machine)? {
+        return Ok(());
+    }
+    let why = "there is no space to save the disputed state";
+    Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 
 /// Call this before the data of a former ID in `former` is deleted. If the state in `dir` still needs a spare, the

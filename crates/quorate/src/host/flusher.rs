@@ -2,6 +2,7 @@
 //! that it takes the whole machine, and the node runs without it meanwhile.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -10,15 +11,16 @@ use quorate_base::{Damage, DamageKind, Job, LogId, StateMachine};
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 use quorate_node::repair::{Ledger, RepairEvent};
+use quorate_node::staging;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::replace::{StateDisk, flush};
+use crate::data_dir::replace::{StateDisk, flush, flush_disputed};
 use crate::error::Fatal;
 use crate::groups::dispute;
 use crate::host::pool::{Lane, Pool};
-use crate::host::staging;
+use crate::host::staging::wait_for_space;
 use crate::host::work::catch_task_panic;
 
 /// An operation for the flusher.
@@ -38,8 +40,8 @@ pub(crate) enum FlushOp<S> {
     Retire { disposal: Disposal, was_missing: bool },
     /// Disposes of the spare, and saves the history of the log.
     History(HistoryFile, Disposal),
-    /// Saves the record of repairs.
-    Ledger(Ledger),
+    /// Saves the record of repairs, and before it an outvoted machine whose latest entries are only in memory.
+    Ledger(Ledger, Option<Box<S>>),
     /// Records whether the state of one of many groups is disputed.
     Dispute(bool),
 }
@@ -50,8 +52,6 @@ pub(crate) struct Rebuild {
     pub level: u32,
     /// The digest that the new state must have.
     pub expected: u64,
-    /// The old state is intact, and the part that was outvoted may be only in memory.
-    pub flushes_first: bool,
 }
 
 /// The result of an operation.
@@ -75,7 +75,7 @@ pub(crate) enum Flushed<S> {
         outcome: RepairEvent,
     },
     Retired(io::Result<()>),
-    Ledger(io::Result<()>),
+    Ledger(io::Result<()>, Option<Box<S>>),
     History(io::Result<()>),
     Dispute(io::Result<()>),
     Failed(Fatal),
@@ -86,8 +86,10 @@ pub(crate) struct Flusher<S> {
     lane: Lane,
     disk: StateDisk,
     report: Arc<dyn Fn(Flushed<S>) + Send + Sync>,
-    /// A restore waits for disk space while this exists.
-    waiting: Option<Arc<()>>,
+    /// An operation waits for disk space only while this exists.
+    waiting: Arc<()>,
+    /// The machine has failed or is corrupt, so a further job could overwrite its last intact state.
+    is_damaged: Arc<AtomicBool>,
     /// Last, since the disk may have open files, which must be closed before the pool releases its lock.
     own_pool: Option<Pool>,
 }
@@ -102,8 +104,6 @@ impl<S: StateMachine> Flusher<S> {
         let (pool, gone) = Pool::spawn(1, lock)?;
         let mut flusher = Flusher::on(pool.lane(), disk, report);
         flusher.own_pool = Some(pool);
-        // On shared threads it would hold up other groups.
-        flusher.waiting = Some(Arc::default());
         Ok((flusher, gone))
     }
 
@@ -117,7 +117,8 @@ impl<S: StateMachine> Flusher<S> {
             lane,
             disk,
             report: Arc::new(report),
-            waiting: None,
+            waiting: Arc::default(),
+            is_damaged: Arc::default(),
             own_pool: None,
         }
     }
@@ -129,6 +130,11 @@ impl<S: StateMachine> Flusher<S> {
         self.lane.put(move || drop(reply.send(disk.keep_contradicted())));
     }
 
+    /// Sets whether the machine has failed or is corrupt. The flusher notices a failed job by itself.
+    pub(crate) fn set_damaged(&self, is_damaged: bool) {
+        self.is_damaged.store(is_damaged, SeqCst);
+    }
+
     pub(crate) fn put(&self, op: FlushOp<S>) {
         let (disk, report) = (self.disk.clone(), self.report.clone());
         match op {
@@ -136,21 +142,27 @@ impl<S: StateMachine> Flusher<S> {
             | FlushOp::Replace { disposal, .. }
             | FlushOp::Retire { disposal, .. } => disk.note(disposal),
             FlushOp::Dispute(is_disputed) => disk.note(Disposal::of(is_disputed, false)),
-            FlushOp::Job(_) | FlushOp::Ledger(_) => {}
+            FlushOp::Job(_) | FlushOp::Ledger(..) => {}
         }
-        let waiting = self.waiting.as_ref().map_or_else(Weak::new, Arc::downgrade);
+        let (waiting, is_damaged) = (Arc::downgrade(&self.waiting), self.is_damaged.clone());
         self.lane.put_pausing(Box::pin(async move {
-            let flushed = catch_task_panic(async { Ok(carry_out(op, &disk, &waiting).await) });
+            let flushed = catch_task_panic(async { Ok(carry_out(op, &disk, &waiting, &is_damaged).await) });
             report(flushed.await.unwrap_or_else(Flushed::Failed));
         }));
     }
 }
 
-async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &Weak<()>) -> Flushed<S> {
+async fn carry_out<S: StateMachine>(
+    op: FlushOp<S>,
+    disk: &StateDisk,
+    waiting: &Weak<()>,
+    is_damaged: &AtomicBool,
+) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
             let result = job();
+            is_damaged.fetch_or(result.is_err(), SeqCst);
             Flushed::Job {
                 result,
                 took: began.elapsed(),
@@ -168,15 +180,25 @@ async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &
             }
             let restore = async {
                 if disk.is_replica() && disposal == Disposal::Keep {
-                    // The dispute may have begun in this turn, or on a full disk.
-                    dispute::record(disk, true).and(disk.settle(disposal))?;
-                    staging::restore(disk, waiting, |staged| {
-                        restore_and_keep(&mut *machine, at, staged)
+                    wait_for_space(waiting, || {
+                        // The dispute may have begun in this turn, or on a full disk.
+                        dispute::record(disk, true).and(disk.settle(disposal))?;
+                        if is_damaged.load(SeqCst) {
+                            return Ok(());
+                        }
+                        flush_disputed(&mut *machine)
                     })
-                    .await
+                    .await?;
+                    return staging::restore(disk, |staged| restore_and_keep(&mut *machine, at, staged));
+                }
+                let replace = || disk.replace(&mut *machine, disposal, is_damaged.load(SeqCst));
+                let _replacement = wait_for_space(waiting, replace).await?;
+                let mut restore = || staging::restore(disk, |staged| machine.restore(at, staged));
+                if disk.is_replica() {
+                    // Waiting would hold up the groups that share this thread, and a restart loses nothing now.
+                    restore()
                 } else {
-                    let _replacement = disk.replace(&mut *machine, disposal)?;
-                    staging::restore(disk, waiting, |staged| machine.restore(at, staged)).await
+                    wait_for_space(waiting, restore).await
                 }
             };
             match restore.await {
@@ -194,19 +216,50 @@ async fn carry_out<S: StateMachine>(op: FlushOp<S>, disk: &StateDisk, waiting: &
             Flushed::History(file.save(disk).and(settled))
         }
         FlushOp::Dispute(is_disputed) => Flushed::Dispute(dispute::record(disk, is_disputed)),
-        FlushOp::Ledger(ledger) => {
-            let is_unreadable = ledger
-                .damage()
-                .is_some_and(|it| it.kind() != DamageKind::Diverged);
-            let held = if is_unreadable { disk.hold_log() } else { Ok(()) };
-            Flushed::Ledger(ledger.save(disk).and(held))
+        FlushOp::Ledger(ledger, mut machine) => {
+            let saved = save_ledger(&ledger, machine.as_deref_mut(), disk, is_damaged);
+            Flushed::Ledger(saved, machine)
         }
     }
 }
 
+/// Once the ledger records damage, no restart applies the log to this state again. So the entries that the state has
+/// only in memory are flushed first, or else the log is held. On a full disk the node repeats this.
+fn save_ledger(
+    ledger: &Ledger,
+    outvoted: Option<&mut impl StateMachine>,
+    disk: &StateDisk,
+    is_damaged: &AtomicBool,
+) -> io::Result<()> {
+    let is_unreadable = |damage: &Damage| damage.kind() != DamageKind::Diverged;
+    let (is_complete, needs_space) = match outvoted {
+        None => (!ledger.damage().is_some_and(is_unreadable), false),
+        Some(_) if is_damaged.load(SeqCst) => (false, false),
+        Some(machine) => {
+            // No later command will free space, so the flush must not wait for one.
+            machine.log_is_out_of_room(true);
+            match flush(machine) {
+                Ok(is_over) => (machine.durable() >= machine.applied().index, !is_over),
+                Err(error) => {
+                    tracing::error!(%error, "cannot save the outvoted state");
+                    is_damaged.store(true, SeqCst);
+                    (false, false)
+                }
+            }
+        }
+    };
+    let no_space = Err(io::ErrorKind::StorageFull.into());
+    if needs_space && disk.is_replica() {
+        // It cannot hold the host's log. Without the record, a restart applies that log and compares hashes again.
+        return no_space;
+    }
+    let held = if is_complete { Ok(()) } else { disk.hold_log() };
+    ledger.save(disk).and(held)?;
+    if needs_space { no_space } else { Ok(()) }
+}
+
 /// Has the machine itself keep its disputed state, with the calls of a repair. Its files may have any names.
 fn restore_and_keep(machine: &mut impl StateMachine, at: LogId, staged: &mut dyn io::Read) -> io::Result<()> {
-    flush(machine)?;
     machine.keep_damaged()?;
     let rebuilt = machine.rebuild(at, staged);
     rebuilt.and(machine.keep_damaged())?;
@@ -231,19 +284,12 @@ fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> 
 fn rebuild<S: StateMachine>(
     mut machine: Box<S>,
     at: LogId,
-    Rebuild {
-        level,
-        expected,
-        flushes_first,
-    }: Rebuild,
+    Rebuild { level, expected }: Rebuild,
     keeps_damaged: bool,
     disk: &StateDisk,
 ) -> Flushed<S> {
-    if flushes_first && let Err(error) = flush(&mut *machine) {
-        return Flushed::Failed(Fatal::Machine(format!("saving the outvoted state: {error}")));
-    }
     // On a full disk the node gets the machine back, so that it reports that and frees the staging file.
-    let rebuilt = quorate_node::staging::restore(disk, |staged| {
+    let rebuilt = staging::restore(disk, |staged| {
         if keeps_damaged && disk.is_replica() {
             disk.settle(Disposal::Keep)?;
         }
@@ -294,78 +340,4 @@ fn restored<S: StateMachine>(mut machine: Box<S>, at: LogId) -> Flushed<S> {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::sync::mpsc;
-
-    use bytes::Bytes;
-    use quorate_base::{Disk, GroupId, NodeId};
-    use quorate_node::Staging;
-    use quorate_node::event::StageOp;
-    use quorate_testkit::disk::MemDisk;
-
-    use super::*;
-    use crate::host::disk::DirDisk;
-    use crate::testing::{Idle, TempDir};
-
-    /// The node may begin the next transfer as soon as it gets the report.
-    #[test]
-    fn the_staged_snapshot_is_gone_when_its_restore_is_reported() {
-        let dir = TempDir::new();
-        let disk: Arc<dyn Disk> = Arc::new(DirDisk::open(dir.path()).unwrap());
-        let (stream, about) = (1, Bytes::new());
-        let mut staging = Staging::new(disk.clone());
-        for op in [StageOp::Begin { stream, about }, StageOp::Finish { stream }] {
-            staging.carry_out(op).unwrap();
-        }
-        assert_eq!(disk.list().unwrap().len(), 1);
-
-        let (report, reports) = mpsc::channel();
-        let seen = disk.clone();
-        let (flusher, _gone) = Flusher::spawn(StateDisk::new(disk), None, move |done| {
-            let restored = matches!(done, Flushed::Restored { .. });
-            report.send((restored, seen.list().unwrap())).unwrap();
-        })
-        .unwrap();
-        let (machine, at) = (Box::new(Idle), LogId::new(1, 7));
-        flusher.put(FlushOp::Replace {
-            machine,
-            at,
-            disposal: Disposal::Spare,
-            repair: None,
-        });
-        assert_eq!(reports.recv(), Ok((true, Vec::new())));
-    }
-
-    fn with_spare() -> StateDisk {
-        StateDisk::new(MemDisk::of(&[("store.spare".to_owned(), vec![1])].into()).shared())
-    }
-
-    #[test]
-    fn a_contradicted_spare_survives_what_was_queued_earlier() {
-        let disk = with_spare();
-        let (flusher, _gone) = Flusher::<Idle>::spawn(disk.clone(), None, drop).unwrap();
-        let ((resume, paused), (reply, answer)) = (mpsc::channel(), oneshot::channel());
-        flusher.lane.put(move || paused.recv().unwrap());
-        flusher.put(FlushOp::Retire {
-            disposal: Disposal::Delete,
-            was_missing: false,
-        });
-        flusher.keep_spare(reply);
-        resume.send(()).unwrap();
-        answer.blocking_recv().unwrap().unwrap();
-        assert_eq!(disk.list().unwrap(), ["store.outvoted-1"]);
-    }
-
-    #[tokio::test]
-    async fn a_dispute_that_replaces_nothing_leaves_the_spare_despite_a_restart() {
-        let host = with_spare();
-        let disk = host.for_replica((GroupId(1), NodeId(1)), Arc::new(host.clone()));
-        for is_disputed in [true, false] {
-            carry_out::<Idle>(FlushOp::Dispute(is_disputed), &disk, &Weak::new()).await;
-            disk.recover();
-            disk.retire_damaged(Disposal::of(is_disputed, false), false)
-                .unwrap();
-        }
-        assert_eq!(disk.list().unwrap(), ["store.spare"]);
-    }
-}
+mod tests;

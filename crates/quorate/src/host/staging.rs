@@ -9,7 +9,6 @@ use quorate_base::Disk;
 use quorate_base::disk::is_full;
 use quorate_base::machine::SnapshotSink;
 use quorate_node::event::{Event, StageOp};
-use quorate_node::staging::StagingReader;
 use tokio::time::Instant;
 
 /// The shortest and the longest pause between two attempts to restore a snapshot.
@@ -20,17 +19,16 @@ const PAUSE_FACTOR: u32 = 4;
 /// How often a pause looks whether the node has stopped.
 const POLL: Duration = Duration::from_millis(50);
 
-/// Gives the staged snapshot to `take_over`, and removes it. On a full disk this is repeated for as long as `waiting`
-/// exists. Ending the process would not help: the install is in the log, so the next start would fail in the same way.
-pub(crate) async fn restore(
-    disk: &dyn Disk,
+/// Repeats a step of a restore while the disk is full, for as long as `waiting` exists. Ending the process would not
+/// help: the install is in the log, so the next start would fail in the same way.
+pub(crate) async fn wait_for_space<T>(
     waiting: &Weak<()>,
-    mut take_over: impl FnMut(&mut StagingReader) -> io::Result<()>,
-) -> io::Result<()> {
+    mut step: impl FnMut() -> io::Result<T>,
+) -> io::Result<T> {
     let mut is_reported = false;
     loop {
         let began = Instant::now();
-        let error = match quorate_node::staging::restore(disk, &mut take_over) {
+        let error = match step() {
             Err(error) if is_full(&error) && waiting.strong_count() > 0 => error,
             done => return done,
         };
@@ -84,6 +82,8 @@ mod tests {
     use bytes::Bytes;
     use quorate_node::staging::{STAGING, StagingReader};
     use quorate_testkit::{Call, hooked};
+
+    use quorate_node::staging::restore;
 
     use super::*;
     use crate::host::disk::DirDisk;
@@ -201,11 +201,15 @@ mod tests {
         let (disk, waiting) = (quorate_testkit::disk::MemDisk::default().shared(), Arc::new(()));
         whole(&disk);
         let full = || Err(io::ErrorKind::StorageFull.into());
-        restore(&*disk, &Weak::new(), |_| full()).await.unwrap_err();
-        let mut results = vec![Ok(()), full()];
-        restore(&*disk, &Arc::downgrade(&waiting), |_| results.pop().unwrap())
+        wait_for_space(&Weak::new(), || restore(&*disk, |_| full()))
             .await
-            .unwrap();
+            .unwrap_err();
+        let mut results = vec![Ok(()), full()];
+        wait_for_space(&Arc::downgrade(&waiting), || {
+            restore(&*disk, |_| results.pop().unwrap())
+        })
+        .await
+        .unwrap();
         assert!(results.is_empty() && disk.list().unwrap().is_empty());
     }
 

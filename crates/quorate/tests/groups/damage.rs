@@ -7,14 +7,19 @@ async fn repair_of(hosts: &Hosts, host: NodeId, group: GroupId) -> Repair {
     found(|| replica.repair_status().last).await
 }
 
+/// The highest number in the host's checkpoint whose name has this ending.
+fn last_saved(hosts: &Hosts, host: NodeId, ending: &str) -> u64 {
+    let mut names = hosts.files(host, HASHED).into_iter();
+    let name = names.find(|name| name.ends_with(ending));
+    let name = name.expect("the state is saved");
+    let (file, mut last) = (hosts.sites[&host].disk.open(&name, false).unwrap(), [0; 8]);
+    file.read_at(file.len().unwrap() - 8, &mut last).unwrap();
+    u64::from_le_bytes(last)
+}
+
 /// The state that [`Fault::Diverges`] has produced on `A` must be in a file for the operator.
 fn assert_diverged_state_is_kept(hosts: &Hosts) {
-    let mut names = hosts.files(A, HASHED).into_iter();
-    let name = names.find(|name| name.ends_with("outvoted-1"));
-    let name = name.expect("the state is kept");
-    let (file, mut last) = (hosts.sites[&A].disk.open(&name, false).unwrap(), [0; 8]);
-    file.read_at(file.len().unwrap() - 8, &mut last).unwrap();
-    assert_eq!(last, u64::MAX.to_le_bytes());
+    assert_eq!(last_saved(hosts, A, "outvoted-1"), u64::MAX);
 }
 
 #[tokio::test]
@@ -66,6 +71,9 @@ async fn diverged_replicas_without_a_majority_serve_nothing_after_a_restart() {
     })
     .await;
     hosts.stop(host).await;
+    // The next start applies nothing, so the write must be in the checkpoint.
+    let last = if host == B { u64::MAX } else { 1 };
+    assert_eq!(last_saved(&hosts, host, "checkpoint"), last);
     hosts.restart(host).await;
     let replica = hosts.replica(host, HASHED).await;
     assert_eq!(within(replica.local(|_| ())).await, Err(ReadError(Reason::Busy)));
@@ -102,6 +110,7 @@ async fn a_disputed_state_survives_a_snapshot_and_the_removal_of_its_replica() {
     let mut hosts = Hosts::start_with(&THREE, |builder| impatient(builder).log_retention(0, 0)).await;
     done(|| hosts.on(A).create(HASHED, THREE)).await.unwrap();
     hosts.write(C, HASHED, 1).await;
+    assert_eq!(hosts.read(A, HASHED).await, [1]);
     // Without the third hash, nobody is outvoted.
     hosts.stop(C).await;
     let disputed = hosts.replica(A, HASHED).await;
@@ -138,5 +147,7 @@ async fn a_disputed_state_survives_a_snapshot_and_the_removal_of_its_replica() {
     .await;
     hosts.stop(A).await;
     hosts.restart(A).await;
+    let files = hosts.files(A, HASHED);
+    assert!(files.iter().all(|name| name.ends_with("outvoted-1")), "{files:?}");
     assert_diverged_state_is_kept(&hosts);
 }

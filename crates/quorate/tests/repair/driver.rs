@@ -161,3 +161,67 @@ async fn one_of_many_groups_refuses_a_comparison() {
     })
     .await;
 }
+
+/// Has member 3 outvoted for an entry that is in no checkpoint, while it has no space for `file`. Returns the flag
+/// that keeps its disk full.
+async fn outvoted_on_a_full_disk(file: &'static str) -> (Cluster, Arc<AtomicBool>) {
+    let (mut cluster, is_full) = (Cluster::start(3, true).await, Arc::new(AtomicBool::new(false)));
+    cluster.stop_member(3).await;
+    let flag = is_full.clone();
+    start_hooked(&mut cluster, file, move || match flag.load(SeqCst) {
+        true => Err(ErrorKind::StorageFull.into()),
+        false => Ok(()),
+    })
+    .await;
+    cluster.compare_until(3, |audit| audit.confirmed.len() == 3).await;
+    is_full.store(true, SeqCst);
+    commit(cluster.node(1), &[b'w', 3]).await.unwrap();
+    cluster.blocked(3, RepairObstacle::NoSpace).await;
+    (cluster, is_full)
+}
+
+#[tokio::test]
+async fn a_repair_waits_for_space_to_save_an_outvoted_state() {
+    let (cluster, is_full) = outvoted_on_a_full_disk("checkpoint.new").await;
+    is_full.store(false, SeqCst);
+    cluster.repaired(3, 1).await;
+    cluster.assert_miscount_is_kept(3);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn an_outvoted_state_keeps_its_latest_entries_through_a_restart_before_the_rebuild() {
+    let (mut cluster, _) = outvoted_on_a_full_disk("incoming-snapshot").await;
+    cluster.stop_member(3).await;
+    cluster.start_member(3).await.unwrap();
+    cluster.repaired(3, 1).await;
+    cluster.assert_miscount_is_kept(3);
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn the_log_is_kept_with_an_outvoted_state_that_could_not_be_saved() {
+    let (mut cluster, _) = outvoted_on_a_full_disk("checkpoint.new").await;
+    cluster.stop_member(3).await;
+    cluster.start_member(3).await.unwrap();
+    assert_eq!(cluster.repaired(3, 1).await.damage.kind(), DamageKind::Diverged);
+    let is_kept_segment = |name: &str| name.starts_with("wal-") && name.ends_with(".kept");
+    until(|| {
+        let mut files = fs::read_dir(cluster.nodes.dir(3)).unwrap();
+        files.any(|file| is_kept_segment(&file.unwrap().file_name().to_string_lossy()))
+    })
+    .await;
+    cluster.finish().await;
+}
+
+#[tokio::test]
+async fn a_machine_that_fails_with_a_divergence_is_not_saved() {
+    let cluster = Cluster::start(3, false).await;
+    cluster.compare_until(3, |audit| audit.confirmed.len() == 3).await;
+    // This entry is in no checkpoint, and the next one leaves the state half changed.
+    commit(cluster.node(1), ADD).await.unwrap();
+    commit(cluster.node(1), &[b'd', 3]).await;
+    cluster.repaired(3, 1).await;
+    assert!(cluster.outvoted_value(3) < 1000);
+    cluster.finish().await;
+}

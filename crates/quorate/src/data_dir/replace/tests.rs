@@ -57,7 +57,7 @@ impl Member {
     }
 
     fn restore(&mut self, value: &str, disposal: Disposal) -> io::Result<()> {
-        let _replacement = self.disk.replace(&mut self.machine, disposal)?;
+        let _replacement = self.disk.replace(&mut self.machine, disposal, false)?;
         self.machine.restore(LogId::new(1, 5), &mut value.as_bytes())
     }
 
@@ -120,7 +120,7 @@ fn a_restore_that_finds_the_disk_full_is_repeated_without_losing_a_disputed_stat
         member
             .medium
             .fail_at(nth, Fault::Nothing(io::ErrorKind::StorageFull));
-        let replacement = member.disk.replace(&mut member.machine, Keep).unwrap();
+        let replacement = member.disk.replace(&mut member.machine, Keep, false).unwrap();
         let mut attempt = || member.machine.restore(LogId::new(1, 9), &mut &b"third"[..]);
         attempt().or_else(|_| attempt()).unwrap();
         drop(replacement);

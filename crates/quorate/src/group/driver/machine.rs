@@ -1,7 +1,7 @@
 //! Schedules the work of the state machine. The machine is in one of three places: here and idle, in a
 //! [slice](super::slice) on the executor, or with the flusher, which restores a snapshot. Operations and reads
 //! wait in order while it is away, and the driver never waits for it. A damaged machine gets no work until it is
-//! rebuilt.
+//! rebuilt, except that the flusher saves one that was only outvoted.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::machine::Overflow;
-use quorate_base::{Index, LogId, LogRetention, StateMachine};
+use quorate_base::{DamageKind, Index, LogId, LogRetention, StateMachine};
 use quorate_node::displaced::Disposal;
 use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, Token};
 use quorate_node::history::HistoryFile;
@@ -106,8 +106,8 @@ pub(crate) struct MachineHost<S: StateMachine> {
     refuses_reads: bool,
     /// The next slice tells it that the repair has ended.
     is_repaired: bool,
-    /// See [`Rebuild::flushes_first`]. Only the first attempt does that, since it may leave any state behind.
-    pub(super) flushes_before_rebuild: bool,
+    /// The machine is stopped because it was outvoted, and its latest entries are only in memory.
+    is_unsaved: bool,
     context: Arc<Context<S>>,
     placement: Placement,
     /// When the next slice is due, even if it has nothing to apply or read.
@@ -153,7 +153,7 @@ impl<S: StateMachine> MachineHost<S> {
             opens: Vec::new(),
             refuses_reads: false,
             is_repaired: false,
-            flushes_before_rebuild: false,
+            is_unsaved: false,
             context: Arc::new(Context {
                 reads: ReadQueue::new(),
                 log: shared.log.clone(),
@@ -367,6 +367,7 @@ impl<S: StateMachine> MachineHost<S> {
 
     fn resume(&mut self, machine: Box<S>, at: LogId) {
         self.shared.log.applied.store(at.index.0, Ordering::Release);
+        self.flusher.set_damaged(false);
         let slice = Slice::new(machine, at.index);
         (self.state, self.poll_at) = (slice.output.state, 0);
         self.place = Place::Here(Box::new(slice));
@@ -385,13 +386,19 @@ impl<S: StateMachine> MachineHost<S> {
         }
     }
 
+    /// The machine has failed or is corrupt, so it must not be flushed, even if it is also outvoted.
+    pub(crate) fn distrust(&self) {
+        self.flusher.set_damaged(true);
+    }
+
     /// Stops an idle machine that is damaged. Returns the proposals whose entries it will not apply.
-    pub(crate) fn stop(&mut self) -> Vec<Token> {
+    pub(crate) fn stop(&mut self, damage: DamageKind) -> Vec<Token> {
         let (mut ops, mut tokens) = (std::mem::take(&mut self.ops), Vec::new());
         self.place = match std::mem::replace(&mut self.place, Place::Restoring) {
             Place::Here(mut slice) => {
                 ops.append(&mut slice.input.ops);
                 tokens.extend(slice.input.entries.iter().filter_map(|entry| entry.token));
+                self.is_unsaved = damage == DamageKind::Diverged && self.state.durable < self.state.applied;
                 Place::Stopped(slice.machine)
             }
             stopped => stopped,
@@ -411,7 +418,7 @@ impl<S: StateMachine> MachineHost<S> {
     /// Opens a view for another member's repair, and computes its digest.
     pub(crate) fn inspect(&mut self, stream: StreamId) {
         self.opens.push((stream, true));
-        // The digest may get this state outvoted. It is then kept as it is on the disk, since it takes no more jobs.
+        // The digest may get this state outvoted. Recording that verdict then need not wait for a long flush.
         self.checkpoint(None);
     }
 
@@ -419,8 +426,33 @@ impl<S: StateMachine> MachineHost<S> {
         self.flusher.keep_spare(reply);
     }
 
-    pub(crate) fn save_ledger(&self, ledger: Ledger) {
-        self.flusher.put(FlushOp::Ledger(ledger));
+    /// The flusher also gets an outvoted machine that it has yet to save.
+    pub(crate) fn save_ledger(&mut self, ledger: Ledger) {
+        // A ledger without damage ends the previous repair, and may come in the same turn.
+        let machine = (self.is_unsaved && ledger.damage().is_some()).then(|| self.take_stopped());
+        self.flusher.put(FlushOp::Ledger(ledger, machine));
+    }
+
+    /// Like [`save_ledger`](Self::save_ledger), for a node that ends and so cannot wait for space. The damage is recorded
+    /// even if the state is not saved, or the next start would serve that state.
+    pub(crate) fn save_last_ledger(&mut self, ledger: Ledger) {
+        if self.is_unsaved {
+            self.save_ledger(ledger.clone());
+        }
+        self.flusher.put(FlushOp::Ledger(ledger, None));
+    }
+
+    /// The flusher returns the outvoted machine.
+    pub(crate) fn outvoted_saved(&mut self, machine: Box<S>, is_saved: bool) {
+        self.state.waits_for_room = !is_saved && machine.waits_for_room();
+        (self.place, self.is_unsaved) = (Place::Stopped(machine), !is_saved);
+    }
+
+    fn take_stopped(&mut self) -> Box<S> {
+        match std::mem::replace(&mut self.place, Place::Restoring) {
+            Place::Stopped(machine) => machine,
+            _ => panic!("the machine is not stopped"),
+        }
     }
 
     pub(crate) fn save_dispute(&self, is_disputed: bool) {
@@ -433,18 +465,16 @@ impl<S: StateMachine> MachineHost<S> {
 
     /// Hands the stopped machine to the flusher.
     pub(crate) fn rebuild(&mut self, at: LogId, level: u32, expected: u64, disposal: Disposal) {
-        let Place::Stopped(machine) = std::mem::replace(&mut self.place, Place::Restoring) else {
-            panic!("only a stopped machine is rebuilt");
-        };
+        assert!(
+            !self.is_unsaved,
+            "an outvoted state is saved before it is replaced"
+        );
+        let machine = self.take_stopped();
         self.flusher.put(FlushOp::Replace {
             machine,
             at,
             disposal,
-            repair: Some(Rebuild {
-                level,
-                expected,
-                flushes_first: std::mem::take(&mut self.flushes_before_rebuild),
-            }),
+            repair: Some(Rebuild { level, expected }),
         });
     }
 

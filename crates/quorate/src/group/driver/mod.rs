@@ -293,7 +293,7 @@ impl<S: StateMachine> Driver<S> {
         self.replies.expire(now);
         self.machine.read(local, now.saturating_add(self.timeout));
         self.yield_leadership(now);
-        self.begin_repair(now);
+        self.begin_repair(now)?;
         self.begin_comparison(now);
         self.carry_out_all(now)?;
         self.node.update_history(now);
@@ -421,12 +421,16 @@ impl<S: StateMachine> Driver<S> {
                 result.unwrap_or_else(|error| tracing::warn!(%error, "cannot record a dispute of the state"));
             }
             Done::Flushed(Flushed::Retired(result)) => self.copy_retired(result),
-            Done::Flushed(Flushed::Ledger(result)) => self.ledger_saved(now, result)?,
+            Done::Flushed(Flushed::Ledger(result, outvoted)) => {
+                if let Some(machine) = outvoted {
+                    self.machine.outvoted_saved(machine, result.is_ok());
+                }
+                self.ledger_saved(now, result)?;
+            }
             Done::Flushed(Flushed::Rebuilt { machine, at, outcome }) => {
                 self.rebuilt(now, machine, at, outcome)
             }
             Done::Flushed(Flushed::NotRestored { machine, damage }) => {
-                self.machine.flushes_before_rebuild = false;
                 self.take_damage(damage)?;
                 self.machine.rebuilt(machine, None);
             }

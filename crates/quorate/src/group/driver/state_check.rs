@@ -174,11 +174,12 @@ impl<S: StateMachine> Driver<S> {
             self.local.id.0,
             others.join(" and ")
         );
+        let damage = Damage::new(DamageKind::Diverged, why);
         if standing == Standing::NoMajority {
-            return Err(self.beyond_repair(Damage::new(DamageKind::Diverged, why), ""));
+            return self.give_up(damage, "");
         }
         self.again = true;
-        self.take_divergence(why)?;
+        self.take_damage(damage)?;
         self.hashes = StateHashes::default();
         Ok(())
     }

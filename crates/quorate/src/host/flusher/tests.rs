@@ -1,0 +1,222 @@
+use std::sync::atomic::AtomicU32;
+use std::sync::mpsc;
+
+use bytes::Bytes;
+use quorate_base::{Disk, GroupId, NodeId};
+use quorate_node::Staging;
+use quorate_node::event::StageOp;
+use quorate_testkit::disk::MemDisk;
+use quorate_testkit::{Call, hooked};
+
+use super::*;
+use crate::host::disk::DirDisk;
+use crate::testing::{Idle, TempDir};
+use crate::{Checkpointed, State};
+
+fn stage_snapshot(disk: Arc<dyn Disk>) {
+    let (stream, about, mut staging) = (1, Bytes::new(), Staging::new(disk));
+    for op in [StageOp::Begin { stream, about }, StageOp::Finish { stream }] {
+        staging.carry_out(op).unwrap();
+    }
+}
+
+/// The node may begin the next transfer as soon as it gets the report.
+#[test]
+fn the_staged_snapshot_is_gone_when_its_restore_is_reported() {
+    let dir = TempDir::new();
+    let disk: Arc<dyn Disk> = Arc::new(DirDisk::open(dir.path()).unwrap());
+    stage_snapshot(disk.clone());
+    assert_eq!(disk.list().unwrap().len(), 1);
+
+    let (report, reports) = mpsc::channel();
+    let seen = disk.clone();
+    let (flusher, _gone) = Flusher::spawn(StateDisk::new(disk), None, move |done| {
+        let restored = matches!(done, Flushed::Restored { .. });
+        report.send((restored, seen.list().unwrap())).unwrap();
+    })
+    .unwrap();
+    let (machine, at) = (Box::new(Idle), LogId::new(1, 7));
+    flusher.put(FlushOp::Replace {
+        machine,
+        at,
+        disposal: Disposal::Spare,
+        repair: None,
+    });
+    assert_eq!(reports.recv(), Ok((true, Vec::new())));
+}
+
+fn with_spare() -> StateDisk {
+    StateDisk::new(MemDisk::of(&[("store.spare".to_owned(), vec![1])].into()).shared())
+}
+
+#[test]
+fn a_contradicted_spare_survives_what_was_queued_earlier() {
+    let disk = with_spare();
+    let (flusher, _gone) = Flusher::<Idle>::spawn(disk.clone(), None, drop).unwrap();
+    let ((resume, paused), (reply, answer)) = (mpsc::channel(), oneshot::channel());
+    flusher.lane.put(move || paused.recv().unwrap());
+    flusher.put(FlushOp::Retire {
+        disposal: Disposal::Delete,
+        was_missing: false,
+    });
+    flusher.keep_spare(reply);
+    resume.send(()).unwrap();
+    answer.blocking_recv().unwrap().unwrap();
+    assert_eq!(disk.list().unwrap(), ["store.outvoted-1"]);
+}
+
+#[tokio::test]
+async fn a_dispute_that_replaces_nothing_leaves_the_spare_despite_a_restart() {
+    let host = with_spare();
+    let disk = host.for_replica((GroupId(1), NodeId(1)), Arc::new(host.clone()));
+    for is_disputed in [true, false] {
+        carry_out::<Idle>(FlushOp::Dispute(is_disputed), &disk, &Weak::new(), &false.into()).await;
+        disk.recover();
+        disk.retire_damaged(Disposal::of(is_disputed, false), false)
+            .unwrap();
+    }
+    assert_eq!(disk.list().unwrap(), ["store.spare"]);
+}
+
+/// The last command.
+struct Last(Vec<u8>);
+
+impl State for Last {
+    type Output = ();
+
+    fn apply(&mut self, _: LogId, command: &Bytes) {
+        self.0 = command.to_vec();
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn load(&mut self, saved: &[u8]) -> io::Result<()> {
+        self.0 = saved.to_vec();
+        Ok(())
+    }
+}
+
+type Machine = Checkpointed<Last>;
+
+/// A flusher on a disk that can be full for checkpoints.
+struct Member {
+    medium: MemDisk,
+    /// The number of checkpoints that will still find no space.
+    refusals: Arc<AtomicU32>,
+    flusher: Flusher<Machine>,
+    reports: mpsc::Receiver<Flushed<Machine>>,
+}
+
+impl Member {
+    /// The machine has the state `unsaved`, only in memory.
+    fn start(is_replica: bool) -> (Member, Box<Machine>) {
+        let (medium, refusals) = (MemDisk::default(), Arc::new(AtomicU32::new(0)));
+        let left = refusals.clone();
+        let mut disk = StateDisk::new(hooked(medium.clone(), move |name, call| {
+            let is_refused = (name, call) == ("checkpoint.new", Call::Sync)
+                && left
+                    .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
+                    .is_ok();
+            if is_refused {
+                Err(io::ErrorKind::StorageFull.into())
+            } else {
+                Ok(())
+            }
+        }));
+        if is_replica {
+            disk = disk.for_replica((GroupId(1), NodeId(1)), Arc::new(disk.clone()));
+        }
+        let mut machine = Checkpointed::open(Arc::new(disk.clone()), Last(Vec::new())).unwrap();
+        machine.apply(LogId::new(1, 1), &"unsaved".into());
+        let (report, reports) = mpsc::channel();
+        let (flusher, _) = Flusher::spawn(disk, None, move |done| drop(report.send(done))).unwrap();
+        (
+            Member {
+                medium,
+                refusals,
+                flusher,
+                reports,
+            },
+            Box::new(machine),
+        )
+    }
+
+    fn carry_out(&self, op: FlushOp<Machine>) -> Flushed<Machine> {
+        self.flusher.put(op);
+        self.reports.recv().unwrap()
+    }
+
+    /// Returns whether the node hears that the verdict is recorded.
+    fn record_verdict(&self, machine: Box<Machine>) -> (bool, Box<Machine>) {
+        let mut ledger = Ledger::default();
+        ledger.open(Damage::new(DamageKind::Diverged, "outvoted"));
+        match self.carry_out(FlushOp::Ledger(ledger, Some(machine))) {
+            Flushed::Ledger(result, Some(machine)) => (result.is_ok(), machine),
+            _ => panic!("the machine is not returned"),
+        }
+    }
+
+    fn restore_disputed(&self, machine: Box<Machine>) {
+        stage_snapshot(self.medium.shared());
+        let (at, disposal, repair) = (LogId::new(1, 7), Disposal::Keep, None);
+        let done = self.carry_out(FlushOp::Replace {
+            machine,
+            at,
+            disposal,
+            repair,
+        });
+        assert!(matches!(done, Flushed::Restored { .. }));
+    }
+
+    fn has_verdict(&self) -> bool {
+        Ledger::load(&self.medium).unwrap().damage().is_some()
+    }
+
+    fn files_with_state(&self) -> Vec<String> {
+        let mut files = self.medium.files();
+        files.retain(|_, bytes| bytes.ends_with(b"unsaved"));
+        files.into_keys().collect()
+    }
+}
+
+#[test]
+fn on_a_full_disk_a_verdict_is_recorded_only_where_the_log_can_be_held() {
+    for is_replica in [false, true] {
+        let (member, machine) = Member::start(is_replica);
+        member.refusals.store(u32::MAX, SeqCst);
+        let (is_recorded, machine) = member.record_verdict(machine);
+        assert_eq!((is_recorded, member.has_verdict()), (false, !is_replica));
+        member.refusals.store(0, SeqCst);
+        assert!(member.record_verdict(machine).0 && member.has_verdict());
+        assert_eq!(member.files_with_state(), ["checkpoint"]);
+    }
+}
+
+#[test]
+fn a_machine_takes_no_job_after_a_failed_one() {
+    for is_replica in [false, true] {
+        let (member, machine) = Member::start(is_replica);
+        member.carry_out(FlushOp::Job(Box::new(|| Err(io::Error::other("injected")))));
+        let (is_recorded, machine) = member.record_verdict(machine);
+        assert!(is_recorded);
+        member.restore_disputed(machine);
+        assert_eq!(member.files_with_state(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_snapshot_waits_for_space_to_save_a_disputed_state() {
+    for is_replica in [false, true] {
+        let (member, machine) = Member::start(is_replica);
+        // This is as many as one flush writes.
+        member.refusals.store(4, SeqCst);
+        member.restore_disputed(machine);
+        let files = member.files_with_state();
+        assert!(
+            matches!(&files[..], [name] if name.contains("outvoted")),
+            "{files:?}"
+        );
+    }
+}
