@@ -87,7 +87,16 @@ async fn repeated_failovers_and_crashes_are_problems_but_planned_changes_are_not
     for _ in 0..4 {
         let leader = cluster.leader().await;
         cluster.servers[leader].kill();
-        cluster.leader().await;
+        // The successor is killed next, and saves its election in the background.
+        let successor = &cluster.servers[cluster.leader().await];
+        let term = wait_for("a status", async || successor.status().await)
+            .await
+            .raft_term;
+        wait_for("the failover to be saved", async || {
+            let events = fs::read_to_string(successor.data_dir.join("events")).ok()?;
+            events.contains(&format!("\"failover/{term}\"")).then_some(())
+        })
+        .await;
         cluster.servers[leader].start_and_serve().await;
         put(&cluster.servers[leader], "k", Vec::new()).await;
     }

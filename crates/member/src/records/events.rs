@@ -43,6 +43,8 @@ pub struct EventLog {
     member: OnceLock<Member>,
     state: Mutex<State>,
     changed: Notify,
+    /// Notified when a failover is added.
+    failed_over: Notify,
     /// Set once the previous run's events are loaded. The lock orders the writes; nothing else takes it.
     file: OnceLock<Mutex<EventFile>>,
 }
@@ -71,6 +73,7 @@ impl Default for EventLog {
             member: OnceLock::new(),
             state: Mutex::default(),
             changed: Notify::new(),
+            failed_over: Notify::new(),
             file: OnceLock::new(),
         }
     }
@@ -108,8 +111,13 @@ impl EventLog {
     }
 
     fn add(&self, key: Option<String>, event: Event) {
-        self.state().records.add(Record { key, event });
+        let record = Record { key, event };
+        let is_failover = record.failover_term().is_some();
+        self.state().records.add(record);
         self.changed.notify_one();
+        if is_failover {
+            self.failed_over.notify_one();
+        }
     }
 
     /// Records the effect of a log entry. All members must give it the same `key`, so that it is shown once.

@@ -9,7 +9,7 @@ use quorate_admin::Millis;
 use quorate_admin::cluster::{Event, EventKind};
 use quorate_base::NodeId;
 use quorate_env::{JoinSet, spawn_blocking};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout};
 
 use super::file::{EventFile, Exit};
 use super::records::{FAILOVER, FORCED_TRANSFER, RECOVERY, START_AFTER_CRASH};
@@ -17,7 +17,7 @@ use super::{EventLog, Member, Record};
 use crate::Common;
 use crate::store::peer_requests::{self, Request};
 
-/// The least time between two writes of the file.
+/// The least time between two writes of the file, unless the second one has a failover.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.
@@ -78,8 +78,14 @@ async fn persist(common: &Common, member: &Member) {
         let saved = log.clone();
         // The panic hook reports a panic, and the next change is another attempt.
         let _ = spawn_blocking(move || saved.save()).await;
-        sleep(SAVE_INTERVAL).await;
+        pause(log).await;
     }
+}
+
+/// Waits until the file may be written again. A failover is saved at once: if leaders keep crashing, every member
+/// that knows of it may end within the interval, and `doctor` would then miss the failures.
+async fn pause(log: &EventLog) {
+    let _ = timeout(SAVE_INTERVAL, log.failed_over.notified()).await;
 }
 
 fn record_recovery(log: &EventLog, member: &Member, former: u64) {
@@ -248,6 +254,21 @@ impl Recorder<'_> {
             if !member.name.is_empty() && log.state().records.name_member(id.0, &member.name) {
                 log.changed.notify_one();
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_failover_ends_the_pause_between_two_writes() {
+        for (mark, expected) in [("elected/", SAVE_INTERVAL), (FAILOVER, Duration::ZERO)] {
+            let (log, began) = (EventLog::default(), Instant::now());
+            let add = async { log.add(Some(format!("{mark}2")), Event::default()) };
+            tokio::join!(pause(&log), add);
+            assert_eq!(began.elapsed(), expected);
         }
     }
 }
