@@ -4,6 +4,7 @@
 pub(crate) mod boots;
 mod checksum;
 pub mod files;
+pub(crate) mod flush;
 pub(crate) mod foreign;
 pub(crate) mod history;
 pub(crate) mod identity;

@@ -23,12 +23,13 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::disk::{is_full, keep_outvoted};
-use quorate_base::{Damage, Disk, LogId, StateMachine};
+use quorate_base::{Disk, LogId, StateMachine};
 use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 
 use super::files::{SET_ASIDE, SPARE_SEGMENT, is_held_segment, is_segment};
+use super::flush::{Flush, flush, flush_disputed};
 use super::placeholders::{self, Placeholders};
 use crate::error::StartError;
 use crate::groups::dispute;
@@ -59,9 +60,6 @@ const STATES: [Names; 2] = [
         damaged: "checkpoint.damaged",
     },
 ];
-
-/// A machine may hand out other work before its flush, and on a full disk it never finishes.
-const MAX_FLUSH_JOBS: usize = 8;
 
 /// See the module. Only the start and then the flusher call its own methods, except those that only note something.
 #[derive(Clone, Debug)]
@@ -195,10 +193,13 @@ impl StateDisk {
             // It takes no further job.
         } else if self.keeps(disposal) {
             // A disputed state may have no file yet.
-            flush_disputed(machine)?;
+            flush_disputed(machine).permits_restore()?;
         } else if becomes_spare && !machine.waits_for_room() {
-            // A spare gives way to a need for space, so it may be incomplete.
-            flush_outgoing(machine)?;
+            match flush(machine) {
+                // A spare gives way to a need for space, so it may be incomplete.
+                Flush::NoSpace => {}
+                flushed => flushed.permits_restore()?,
+            }
         }
         let outgoing = if machine.applied() == LogId::ZERO {
             Outgoing::Blank
@@ -486,46 +487,6 @@ pub(crate) fn put_back(disk: &dyn Disk) -> Result<(), StartError> {
 
 fn has(files: &[String], name: &str) -> bool {
     files.iter().any(|file| file == name)
-}
-
-/// Writes what the machine has only in memory. Returns false if that must be repeated, as on a full disk.
-pub(crate) fn flush<S: StateMachine>(machine: &mut S) -> io::Result<bool> {
-    let is_durable = |machine: &S| machine.durable() >= machine.applied().index;
-    let mut has_jobs = false;
-    for _ in 0..MAX_FLUSH_JOBS {
-        if is_durable(machine) {
-            break;
-        }
-        if let Some(job) = machine.job(true) {
-            has_jobs = true;
-            job()?;
-        }
-        if machine.waits_for_room() {
-            return Ok(is_durable(machine));
-        }
-    }
-    // A machine without jobs never saves its state.
-    Ok(is_durable(machine) || !has_jobs)
-}
-
-/// Flushes a state before a snapshot replaces it, since the log no longer has its entries. A failed job is not
-/// repeated, and neither damage nor a full disk as its cause keeps the snapshot from replacing the state.
-fn flush_outgoing(machine: &mut impl StateMachine) -> io::Result<bool> {
-    match flush(machine) {
-        Err(error) if is_full(&error) || Damage::of(&error).is_some() => Ok(true),
-        done => done,
-    }
-}
-
-/// Like [`flush_outgoing`], for a state that may be the only right one. Its replacement must wait for disk space.
-pub(crate) fn flush_disputed(machine: &mut impl StateMachine) -> io::Result<()> {
-    // No later command will free space, so the flush must not wait for one.
-    machine.log_is_out_of_room(true);
-    if flush_outgoing(machine)? {
-        return Ok(());
-    }
-    let why = "there is no space to save the disputed state";
-    Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 
 /// Call this before the data of a former ID in `former` is deleted. If the state in `dir` still needs a spare, the

@@ -15,8 +15,9 @@ use quorate_node::staging;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::data_dir::flush::{Flush, flush_disputed};
 use crate::data_dir::lock::DirLock;
-use crate::data_dir::replace::{StateDisk, flush, flush_disputed};
+use crate::data_dir::replace::StateDisk;
 use crate::error::Fatal;
 use crate::groups::dispute;
 use crate::host::pool::{Lane, Pool};
@@ -81,6 +82,22 @@ pub(crate) enum Flushed<S> {
     Failed(Fatal),
 }
 
+/// What has gone wrong with the machine.
+#[derive(Default)]
+struct Faults {
+    /// It has failed or is corrupt, so a further job could overwrite its last intact state.
+    is_damaged: AtomicBool,
+    /// A job has failed with an error other than [`Damage`]. Its files may be intact, so a restart can recover it.
+    is_fatal: AtomicBool,
+}
+
+impl Faults {
+    fn note(&self, job_error: &io::Error) {
+        self.is_damaged.store(true, SeqCst);
+        self.is_fatal.fetch_or(Damage::of(job_error).is_none(), SeqCst);
+    }
+}
+
 /// The driver's end of the queue. What is queued is carried out even after it is dropped.
 pub(crate) struct Flusher<S> {
     lane: Lane,
@@ -88,8 +105,7 @@ pub(crate) struct Flusher<S> {
     report: Arc<dyn Fn(Flushed<S>) + Send + Sync>,
     /// An operation waits for disk space only while this exists.
     waiting: Arc<()>,
-    /// The machine has failed or is corrupt, so a further job could overwrite its last intact state.
-    is_damaged: Arc<AtomicBool>,
+    faults: Arc<Faults>,
     /// Last, since the disk may have open files, which must be closed before the pool releases its lock.
     own_pool: Option<Pool>,
 }
@@ -118,7 +134,7 @@ impl<S: StateMachine> Flusher<S> {
             disk,
             report: Arc::new(report),
             waiting: Arc::default(),
-            is_damaged: Arc::default(),
+            faults: Arc::default(),
             own_pool: None,
         }
     }
@@ -132,7 +148,7 @@ impl<S: StateMachine> Flusher<S> {
 
     /// Sets whether the machine has failed or is corrupt. The flusher notices a failed job by itself.
     pub(crate) fn set_damaged(&self, is_damaged: bool) {
-        self.is_damaged.store(is_damaged, SeqCst);
+        self.faults.is_damaged.store(is_damaged, SeqCst);
     }
 
     pub(crate) fn put(&self, op: FlushOp<S>) {
@@ -144,9 +160,9 @@ impl<S: StateMachine> Flusher<S> {
             FlushOp::Dispute(is_disputed) => disk.note(Disposal::of(is_disputed, false)),
             FlushOp::Job(_) | FlushOp::Ledger(..) => {}
         }
-        let (waiting, is_damaged) = (Arc::downgrade(&self.waiting), self.is_damaged.clone());
+        let (waiting, faults) = (Arc::downgrade(&self.waiting), self.faults.clone());
         self.lane.put_pausing(Box::pin(async move {
-            let flushed = catch_task_panic(async { Ok(carry_out(op, &disk, &waiting, &is_damaged).await) });
+            let flushed = catch_task_panic(async { Ok(carry_out(op, &disk, &waiting, &faults).await) });
             report(flushed.await.unwrap_or_else(Flushed::Failed));
         }));
     }
@@ -156,13 +172,12 @@ async fn carry_out<S: StateMachine>(
     op: FlushOp<S>,
     disk: &StateDisk,
     waiting: &Weak<()>,
-    is_damaged: &AtomicBool,
+    faults: &Faults,
 ) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
-            let result = job();
-            is_damaged.fetch_or(result.is_err(), SeqCst);
+            let result = job().inspect_err(|error| faults.note(error));
             Flushed::Job {
                 result,
                 took: began.elapsed(),
@@ -183,15 +198,15 @@ async fn carry_out<S: StateMachine>(
                     wait_for_space(waiting, || {
                         // The dispute may have begun in this turn, or on a full disk.
                         dispute::record(disk, true).and(disk.settle(disposal))?;
-                        if is_damaged.load(SeqCst) {
+                        if faults.is_damaged.load(SeqCst) {
                             return Ok(());
                         }
-                        flush_disputed(&mut *machine)
+                        flush_disputed(&mut *machine).permits_restore()
                     })
                     .await?;
                     return staging::restore(disk, |staged| restore_and_keep(&mut *machine, at, staged));
                 }
-                let replace = || disk.replace(&mut *machine, disposal, is_damaged.load(SeqCst));
+                let replace = || disk.replace(&mut *machine, disposal, faults.is_damaged.load(SeqCst));
                 let _replacement = wait_for_space(waiting, replace).await?;
                 let mut restore = || staging::restore(disk, |staged| machine.restore(at, staged));
                 if disk.is_replica() {
@@ -217,7 +232,7 @@ async fn carry_out<S: StateMachine>(
         }
         FlushOp::Dispute(is_disputed) => Flushed::Dispute(dispute::record(disk, is_disputed)),
         FlushOp::Ledger(ledger, mut machine) => {
-            let saved = save_ledger(&ledger, machine.as_deref_mut(), disk, is_damaged);
+            let saved = save_ledger(&ledger, machine.as_deref_mut(), disk, faults);
             Flushed::Ledger(saved, machine)
         }
     }
@@ -229,33 +244,37 @@ fn save_ledger(
     ledger: &Ledger,
     outvoted: Option<&mut impl StateMachine>,
     disk: &StateDisk,
-    is_damaged: &AtomicBool,
+    faults: &Faults,
 ) -> io::Result<()> {
-    let is_unreadable = |damage: &Damage| damage.kind() != DamageKind::Diverged;
-    let (is_complete, needs_space) = match outvoted {
-        None => (!ledger.damage().is_some_and(is_unreadable), false),
-        Some(_) if is_damaged.load(SeqCst) => (false, false),
-        Some(machine) => {
-            // No later command will free space, so the flush must not wait for one.
-            machine.log_is_out_of_room(true);
-            match flush(machine) {
-                Ok(is_over) => (machine.durable() >= machine.applied().index, !is_over),
-                Err(error) => {
-                    tracing::error!(%error, "cannot save the outvoted state");
-                    is_damaged.store(true, SeqCst);
-                    (false, false)
+    let record = |is_complete: bool| {
+        let held = if is_complete { Ok(()) } else { disk.hold_log() };
+        ledger.save(disk).and(held)
+    };
+    let Some(machine) = outvoted else {
+        let is_unreadable = |damage: &Damage| damage.kind() != DamageKind::Diverged;
+        return record(!ledger.damage().is_some_and(is_unreadable));
+    };
+    // A replica cannot hold the host's log. Without the record, a restart applies that log and compares hashes again.
+    if !faults.is_damaged.load(SeqCst) {
+        match flush_disputed(machine) {
+            Flush::Done => return record(machine.durable() >= machine.applied().index),
+            Flush::NoSpace => {
+                if !disk.is_replica() {
+                    record(false)?;
                 }
+                return Err(io::ErrorKind::StorageFull.into());
+            }
+            Flush::Failed(error) => {
+                tracing::error!(%error, "cannot save the outvoted state");
+                faults.note(&error);
             }
         }
-    };
-    let no_space = Err(io::ErrorKind::StorageFull.into());
-    if needs_space && disk.is_replica() {
-        // It cannot hold the host's log. Without the record, a restart applies that log and compares hashes again.
-        return no_space;
     }
-    let held = if is_complete { Ok(()) } else { disk.hold_log() };
-    ledger.save(disk).and(held)?;
-    if needs_space { no_space } else { Ok(()) }
+    if disk.is_replica() && faults.is_fatal.load(SeqCst) {
+        let why = "the outvoted state must be saved first, but a job of the state machine has failed";
+        return Err(io::Error::other(why));
+    }
+    record(false)
 }
 
 /// Has the machine itself keep its disputed state, with the calls of a repair. Its files may have any names.

@@ -162,10 +162,24 @@ async fn one_of_many_groups_refuses_a_comparison() {
     .await;
 }
 
-/// Has member 3 outvoted for an entry that is in no checkpoint, while it has no space for `file`. Returns the flag
-/// that keeps its disk full.
-async fn outvoted_on_a_full_disk(file: &'static str) -> (Cluster, Arc<AtomicBool>) {
-    let (mut cluster, is_full) = (Cluster::start(3, true).await, Arc::new(AtomicBool::new(false)));
+#[tokio::test]
+async fn a_state_is_saved_as_soon_as_its_hash_differs() {
+    let mut cluster = Cluster::start(3, true).await;
+    // Without the third member there is no verdict, which would save the state too.
+    cluster.stop_member(3).await;
+    commit(cluster.node(1), &[b'w', 2]).await.unwrap();
+    let saved = || fs::read(cluster.file(2, "checkpoint")).unwrap();
+    until(|| u64::from_le_bytes(*saved().last_chunk().unwrap()) >= 1000).await;
+    cluster.finish().await;
+}
+
+/// Has member 3 outvoted for an entry that is in no checkpoint, while it has no space for `file`. Without a hash, the
+/// application reports that. Returns the flag that keeps the disk full.
+async fn outvoted_on_a_full_disk(file: &'static str, has_hash: bool) -> (Cluster, Arc<AtomicBool>) {
+    let (mut cluster, is_full) = (
+        Cluster::start(3, has_hash).await,
+        Arc::new(AtomicBool::new(false)),
+    );
     cluster.stop_member(3).await;
     let flag = is_full.clone();
     start_hooked(&mut cluster, file, move || match flag.load(SeqCst) {
@@ -176,22 +190,35 @@ async fn outvoted_on_a_full_disk(file: &'static str) -> (Cluster, Arc<AtomicBool
     cluster.compare_until(3, |audit| audit.confirmed.len() == 3).await;
     is_full.store(true, SeqCst);
     commit(cluster.node(1), &[b'w', 3]).await.unwrap();
+    if !has_hash {
+        // A linearizable read waits until the member has applied the miscount.
+        within(async {
+            while cluster.node(3).read(|_| ()).await.is_err() {
+                breathe().await;
+            }
+        })
+        .await;
+        let damage = Damage::new(DamageKind::Diverged, "wrong sum");
+        cluster.node(3).report_damage(damage);
+    }
     cluster.blocked(3, RepairObstacle::NoSpace).await;
     (cluster, is_full)
 }
 
 #[tokio::test]
 async fn a_repair_waits_for_space_to_save_an_outvoted_state() {
-    let (cluster, is_full) = outvoted_on_a_full_disk("checkpoint.new").await;
-    is_full.store(false, SeqCst);
-    cluster.repaired(3, 1).await;
-    cluster.assert_miscount_is_kept(3);
-    cluster.finish().await;
+    for has_hash in [false, true] {
+        let (cluster, is_full) = outvoted_on_a_full_disk("checkpoint.new", has_hash).await;
+        is_full.store(false, SeqCst);
+        cluster.repaired(3, 1).await;
+        cluster.assert_miscount_is_kept(3);
+        cluster.finish().await;
+    }
 }
 
 #[tokio::test]
 async fn an_outvoted_state_keeps_its_latest_entries_through_a_restart_before_the_rebuild() {
-    let (mut cluster, _) = outvoted_on_a_full_disk("incoming-snapshot").await;
+    let (mut cluster, _) = outvoted_on_a_full_disk("incoming-snapshot", false).await;
     cluster.stop_member(3).await;
     cluster.start_member(3).await.unwrap();
     cluster.repaired(3, 1).await;
@@ -201,7 +228,7 @@ async fn an_outvoted_state_keeps_its_latest_entries_through_a_restart_before_the
 
 #[tokio::test]
 async fn the_log_is_kept_with_an_outvoted_state_that_could_not_be_saved() {
-    let (mut cluster, _) = outvoted_on_a_full_disk("checkpoint.new").await;
+    let (mut cluster, _) = outvoted_on_a_full_disk("checkpoint.new", true).await;
     cluster.stop_member(3).await;
     cluster.start_member(3).await.unwrap();
     assert_eq!(cluster.repaired(3, 1).await.damage.kind(), DamageKind::Diverged);

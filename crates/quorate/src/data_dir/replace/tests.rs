@@ -78,7 +78,7 @@ fn a_spare_has_unflushed_commands_and_stays_until_a_verdict() {
         let mut member = Member::with_spare();
         // An ordinary checkpoint displaces nothing.
         member.machine.apply(LogId::new(1, 6), &"third".into());
-        flush(&mut member.machine).unwrap();
+        assert!(matches!(flush(&mut member.machine), Flush::Done));
         member.disk.settle(disposal).unwrap();
         assert_eq!(member.files_with("first"), files);
     }

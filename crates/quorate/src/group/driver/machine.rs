@@ -387,7 +387,7 @@ impl<S: StateMachine> MachineHost<S> {
     }
 
     /// The machine has failed or is corrupt, so it must not be flushed, even if it is also outvoted.
-    pub(crate) fn distrust(&self) {
+    pub(crate) fn mark_damaged(&self) {
         self.flusher.set_damaged(true);
     }
 
@@ -418,7 +418,7 @@ impl<S: StateMachine> MachineHost<S> {
     /// Opens a view for another member's repair, and computes its digest.
     pub(crate) fn inspect(&mut self, stream: StreamId) {
         self.opens.push((stream, true));
-        // The digest may get this state outvoted. Recording that verdict then need not wait for a long flush.
+        // If the digest differs, a snapshot may replace the log, and a verdict waits until the state is saved.
         self.checkpoint(None);
     }
 

@@ -143,11 +143,6 @@ impl<S: StateMachine> Driver<S> {
             && std::mem::replace(&mut seat.is_disputed, is_disputed) != is_disputed
         {
             self.machine.save_dispute(is_disputed);
-            if is_disputed {
-                // A snapshot replaces the log first. A crash after that would lose a state that is only in memory.
-                self.machine.checkpoint(None);
-                self.again = true;
-            }
         }
     }
 

@@ -146,7 +146,11 @@ impl<S: StateMachine> Driver<S> {
         }
     }
 
-    fn report_divergence(&self, member: NodeId, index: Index) {
+    fn report_divergence(&mut self, member: NodeId, index: Index) {
+        // A snapshot replaces the log before the state is flushed. A crash between the two would lose the entries
+        // that made the difference, so they are saved now.
+        self.machine.checkpoint(None);
+        self.again = true;
         self.publish(self.node.raft().term(), EventKind::Diverged { member, index });
     }
 

@@ -70,7 +70,13 @@ async fn a_dispute_that_replaces_nothing_leaves_the_spare_despite_a_restart() {
     let host = with_spare();
     let disk = host.for_replica((GroupId(1), NodeId(1)), Arc::new(host.clone()));
     for is_disputed in [true, false] {
-        carry_out::<Idle>(FlushOp::Dispute(is_disputed), &disk, &Weak::new(), &false.into()).await;
+        carry_out::<Idle>(
+            FlushOp::Dispute(is_disputed),
+            &disk,
+            &Weak::new(),
+            &Faults::default(),
+        )
+        .await;
         disk.recover();
         disk.retire_damaged(Disposal::of(is_disputed, false), false)
             .unwrap();
@@ -100,11 +106,12 @@ impl State for Last {
 
 type Machine = Checkpointed<Last>;
 
-/// A flusher on a disk that can be full for checkpoints.
+/// A flusher on a disk that can be full or broken for checkpoints.
 struct Member {
     medium: MemDisk,
     /// The number of checkpoints that will still find no space.
     refusals: Arc<AtomicU32>,
+    is_broken: Arc<AtomicBool>,
     flusher: Flusher<Machine>,
     reports: mpsc::Receiver<Flushed<Machine>>,
 }
@@ -113,16 +120,16 @@ impl Member {
     /// The machine has the state `unsaved`, only in memory.
     fn start(is_replica: bool) -> (Member, Box<Machine>) {
         let (medium, refusals) = (MemDisk::default(), Arc::new(AtomicU32::new(0)));
-        let left = refusals.clone();
+        let is_broken = Arc::new(AtomicBool::new(false));
+        let (left, fails) = (refusals.clone(), is_broken.clone());
         let mut disk = StateDisk::new(hooked(medium.clone(), move |name, call| {
-            let is_refused = (name, call) == ("checkpoint.new", Call::Sync)
-                && left
-                    .fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1))
-                    .is_ok();
-            if is_refused {
-                Err(io::ErrorKind::StorageFull.into())
-            } else {
-                Ok(())
+            if (name, call) != ("checkpoint.new", Call::Sync) {
+                return Ok(());
+            }
+            match left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) {
+                Ok(_) => Err(io::ErrorKind::StorageFull.into()),
+                Err(_) if fails.load(SeqCst) => Err(io::Error::other("injected")),
+                Err(_) => Ok(()),
             }
         }));
         if is_replica {
@@ -136,6 +143,7 @@ impl Member {
             Member {
                 medium,
                 refusals,
+                is_broken,
                 flusher,
                 reports,
             },
@@ -198,11 +206,26 @@ fn on_a_full_disk_a_verdict_is_recorded_only_where_the_log_can_be_held() {
 fn a_machine_takes_no_job_after_a_failed_one() {
     for is_replica in [false, true] {
         let (member, machine) = Member::start(is_replica);
-        member.carry_out(FlushOp::Job(Box::new(|| Err(io::Error::other("injected")))));
+        let corrupt = Damage::new(DamageKind::Corrupt, "bad page");
+        member.carry_out(FlushOp::Job(Box::new(|| Err(corrupt.into()))));
         let (is_recorded, machine) = member.record_verdict(machine);
         assert!(is_recorded);
         member.restore_disputed(machine);
         assert_eq!(member.files_with_state(), [""; 0]);
+    }
+}
+
+#[test]
+fn after_an_io_error_a_verdict_is_recorded_only_where_the_log_can_be_held() {
+    for (is_replica, fails_earlier) in [(false, false), (false, true), (true, false), (true, true)] {
+        let (member, machine) = Member::start(is_replica);
+        if fails_earlier {
+            member.carry_out(FlushOp::Job(Box::new(|| Err(io::Error::other("injected")))));
+        } else {
+            member.is_broken.store(true, SeqCst);
+        }
+        let (is_recorded, _) = member.record_verdict(machine);
+        assert_eq!([is_recorded, member.has_verdict()], [!is_replica; 2]);
     }
 }
 
