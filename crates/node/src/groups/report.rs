@@ -125,7 +125,7 @@ pub struct ReplicaReport {
     pub outgoing: Vec<NodeId>,
     /// The last entry that its log has dropped. Hosts up to version 0.3.0 report neither this nor the following fields.
     pub base: Index,
-    /// The damage that is being repaired, or that keeps it from starting.
+    /// The damage that is being repaired, or that keeps it from starting. A failed replica also reports a divergence.
     pub damage: Option<DamageKind>,
     /// What holds up its repair.
     pub obstacle: Option<RepairObstacle>,

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use quorate_base::{DamageKind, GroupId, NodeId, StateMachine};
+use quorate_base::{DamageKind, GroupId, Index, NodeId, StateMachine};
 use quorate_node::groups::{Placement, ReplicaReport, ReplicaSet, ReplicaState};
 
 use super::Groups;
@@ -194,7 +194,10 @@ impl Situation<'_> {
             return self.hosts_without(is_broken).map(GroupRemedy::SetReplicas);
         }
         if let Some(hosts) = hosts_with(|it| {
-            it.damage.is_none() && (it.state.is_down() || matches!(it.state, Blocked | Repairing))
+            // After a restart, a replica that has failed as diverged votes again, and may be repaired.
+            let has_run = it.state.is_down() && it.applied > Index::ZERO;
+            has_run
+                || (it.damage.is_none() && (it.state.is_down() || matches!(it.state, Blocked | Repairing)))
         }) {
             return Some(GroupRemedy::Restart(hosts));
         }

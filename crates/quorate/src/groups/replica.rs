@@ -19,7 +19,7 @@ use super::events::GroupEvent;
 use super::files::{Files, ReplicaDisk};
 use super::recovery::Restores;
 use super::router::{Route, Router};
-use super::slots::{Slot, Slots};
+use super::slots::{FailedState, Slot, Slots};
 use crate::builder::Tuning;
 use crate::config::Config;
 use crate::data_dir::repairs::MachineDisk;
@@ -144,6 +144,18 @@ fn explain(group: GroupId, mut fatal: Fatal) -> Fatal {
     fatal
 }
 
+/// A diverged state may be the right one, so whoever replaces the failed replica must know about it.
+fn failed_state<S: StateMachine>(shared: &Shared<S>) -> FailedState {
+    let hosting = shared.hosting.as_ref().expect("a replica has a host");
+    let repair = shared.repair.status.borrow().current.clone();
+    let has_diverged = hosting.has_diverged.load(SeqCst)
+        || repair.is_some_and(|it| it.damage.kind() == DamageKind::Diverged);
+    FailedState {
+        damage: has_diverged.then_some(DamageKind::Diverged),
+        applied: Index(shared.log.applied.load(SeqCst)),
+    }
+}
+
 impl<S: StateMachine> Host<S> {
     /// Runs a replica until `obsolete` resolves, and deletes it. Returns its group.
     pub(super) async fn live(self: Arc<Self>, mut plan: Plan, obsolete: oneshot::Receiver<()>) -> GroupId {
@@ -155,15 +167,15 @@ impl<S: StateMachine> Host<S> {
                 std::future::pending().await
             }
         });
-        let (mut remains, mut starting, mut damage) = (None, plan.starting.take(), None);
+        let (mut remains, mut starting, mut state) = (None, plan.starting.take(), FailedState::default());
         let ended = tokio::select! {
             biased;
             () = &mut obsolete => None,
-            ended = catch_task_panic(self.run(plan, (&disk, &lane), &mut remains, &mut starting, &mut damage)) => Some(ended),
+            ended = catch_task_panic(self.run(plan, (&disk, &lane), &mut remains, &mut starting, &mut state)) => Some(ended),
         };
         let is_obsolete = ended.is_none();
         if let Some(result) = ended {
-            self.record_end(group, id, result, damage);
+            self.record_end(group, id, result, state);
         }
         drop(starting);
         if !is_obsolete {
@@ -175,7 +187,7 @@ impl<S: StateMachine> Host<S> {
         group
     }
 
-    fn record_end(&self, group: GroupId, id: NodeId, result: Result<(), Fatal>, damage: Option<DamageKind>) {
+    fn record_end(&self, group: GroupId, id: NodeId, result: Result<(), Fatal>, state: FailedState) {
         // Also after a clean stop: a peer that restarts has missed the farewell, and would never sleep.
         self.router.set_route(group, Some(Route::Failed(id)));
         let fatal = match result {
@@ -183,7 +195,7 @@ impl<S: StateMachine> Host<S> {
             Err(fatal) => Arc::new(explain(group, fatal)),
         };
         tracing::error!(%fatal, "the replica of this group has failed; the other groups continue");
-        self.slots.set(group, Some(Slot::Failed(fatal.clone(), damage)));
+        self.slots.set(group, Some(Slot::Failed(fatal.clone(), state)));
         self.router.events.announce(GroupEvent::Failed(group, fatal));
     }
 
@@ -193,7 +205,7 @@ impl<S: StateMachine> Host<S> {
         (disk, lane): (&Arc<ReplicaDisk>, &Lane),
         remains: &mut Option<Remains>,
         starting: &mut Option<mpsc::Sender<()>>,
-        damage: &mut Option<DamageKind>,
+        state: &mut FailedState,
     ) -> Result<(), Fatal> {
         let Plan {
             group,
@@ -213,7 +225,7 @@ impl<S: StateMachine> Host<S> {
                 return Ok(());
             };
             let opened = opened?.map_err(|error| {
-                *damage = error.damage.map(|damage| damage.kind());
+                state.damage = error.damage.map(|damage| damage.kind());
                 error.fatal
             })?;
             let (driver, first, shared) = self.assemble(group, opened, (disk, lane), remains);
@@ -225,7 +237,10 @@ impl<S: StateMachine> Host<S> {
             self.router.set_route(group, Some(Route::To(shared.reports())));
             self.send_placement(group, label.id());
             *starting = None;
-            driver.run(first).await?;
+            driver
+                .run(first)
+                .await
+                .inspect_err(|_| *state = failed_state(&shared))?;
             let Some(&recovery) = shared.hosting.as_ref().and_then(|hosting| hosting.recovery.get()) else {
                 return Ok(());
             };
@@ -359,6 +374,7 @@ impl<S: StateMachine> Host<S> {
             is_blocked: false.into(),
             log_base: node.raft().log().base().last.index.0.into(),
             is_superseded: false.into(),
+            has_diverged: false.into(),
             recovery: Default::default(),
         };
         let shared = Shared::new(

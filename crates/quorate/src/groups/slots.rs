@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_base::{DamageKind, GroupId, StateMachine};
+use quorate_base::{DamageKind, GroupId, Index, StateMachine};
 use quorate_env::HashMap;
 use quorate_node::groups::ReplicaState;
 use tokio::sync::oneshot;
@@ -22,8 +22,16 @@ pub(super) enum Slot<S: StateMachine> {
     Running(Handle<S>),
     /// It was shut down, or its group has removed it.
     Stopped,
-    /// With the damage that has kept it from starting, if any.
-    Failed(Arc<Fatal>, Option<DamageKind>),
+    Failed(Arc<Fatal>, FailedState),
+}
+
+/// What is known about the state of a failed replica.
+#[derive(Clone, Copy, Default)]
+pub(super) struct FailedState {
+    /// The damage that has kept the replica from starting, or a divergence that was found while it ran.
+    pub damage: Option<DamageKind>,
+    /// Zero if the replica has not started.
+    pub applied: Index,
 }
 
 /// See the module.
@@ -76,10 +84,9 @@ impl<S: StateMachine> Slots<S> {
         }
     }
 
-    /// The damage that has kept a replica from starting.
-    pub(super) fn damage(&self, group: GroupId) -> Option<DamageKind> {
+    pub(super) fn failed_state(&self, group: GroupId) -> Option<FailedState> {
         match self.lock().slots.get(&group)? {
-            Slot::Failed(_, damage) => *damage,
+            Slot::Failed(_, state) => Some(*state),
             _ => None,
         }
     }

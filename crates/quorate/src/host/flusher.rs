@@ -82,22 +82,6 @@ pub(crate) enum Flushed<S> {
     Failed(Fatal),
 }
 
-/// What has gone wrong with the machine.
-#[derive(Default)]
-struct Faults {
-    /// It has failed or is corrupt, so a further job could overwrite its last intact state.
-    is_damaged: AtomicBool,
-    /// A job has failed with an error other than [`Damage`]. Its files may be intact, so a restart can recover it.
-    is_fatal: AtomicBool,
-}
-
-impl Faults {
-    fn note(&self, job_error: &io::Error) {
-        self.is_damaged.store(true, SeqCst);
-        self.is_fatal.fetch_or(Damage::of(job_error).is_none(), SeqCst);
-    }
-}
-
 /// The driver's end of the queue. What is queued is carried out even after it is dropped.
 pub(crate) struct Flusher<S> {
     lane: Lane,
@@ -105,7 +89,8 @@ pub(crate) struct Flusher<S> {
     report: Arc<dyn Fn(Flushed<S>) + Send + Sync>,
     /// An operation waits for disk space only while this exists.
     waiting: Arc<()>,
-    faults: Arc<Faults>,
+    /// The machine has failed or is corrupt, so a further job could overwrite its last intact state.
+    is_damaged: Arc<AtomicBool>,
     /// Last, since the disk may have open files, which must be closed before the pool releases its lock.
     own_pool: Option<Pool>,
 }
@@ -134,7 +119,7 @@ impl<S: StateMachine> Flusher<S> {
             disk,
             report: Arc::new(report),
             waiting: Arc::default(),
-            faults: Arc::default(),
+            is_damaged: Arc::default(),
             own_pool: None,
         }
     }
@@ -148,7 +133,7 @@ impl<S: StateMachine> Flusher<S> {
 
     /// Sets whether the machine has failed or is corrupt. The flusher notices a failed job by itself.
     pub(crate) fn set_damaged(&self, is_damaged: bool) {
-        self.faults.is_damaged.store(is_damaged, SeqCst);
+        self.is_damaged.store(is_damaged, SeqCst);
     }
 
     pub(crate) fn put(&self, op: FlushOp<S>) {
@@ -160,9 +145,9 @@ impl<S: StateMachine> Flusher<S> {
             FlushOp::Dispute(is_disputed) => disk.note(Disposal::of(is_disputed, false)),
             FlushOp::Job(_) | FlushOp::Ledger(..) => {}
         }
-        let (waiting, faults) = (Arc::downgrade(&self.waiting), self.faults.clone());
+        let (waiting, is_damaged) = (Arc::downgrade(&self.waiting), self.is_damaged.clone());
         self.lane.put_pausing(Box::pin(async move {
-            let flushed = catch_task_panic(async { Ok(carry_out(op, &disk, &waiting, &faults).await) });
+            let flushed = catch_task_panic(async { Ok(carry_out(op, &disk, &waiting, &is_damaged).await) });
             report(flushed.await.unwrap_or_else(Flushed::Failed));
         }));
     }
@@ -172,12 +157,13 @@ async fn carry_out<S: StateMachine>(
     op: FlushOp<S>,
     disk: &StateDisk,
     waiting: &Weak<()>,
-    faults: &Faults,
+    is_damaged: &AtomicBool,
 ) -> Flushed<S> {
     match op {
         FlushOp::Job(job) => {
             let began = Instant::now();
-            let result = job().inspect_err(|error| faults.note(error));
+            let result = job();
+            is_damaged.fetch_or(result.is_err(), SeqCst);
             Flushed::Job {
                 result,
                 took: began.elapsed(),
@@ -198,7 +184,7 @@ async fn carry_out<S: StateMachine>(
                     wait_for_space(waiting, || {
                         // The dispute may have begun in this turn, or on a full disk.
                         dispute::record(disk, true).and(disk.settle(disposal))?;
-                        if faults.is_damaged.load(SeqCst) {
+                        if is_damaged.load(SeqCst) {
                             return Ok(());
                         }
                         flush_disputed(&mut *machine).permits_restore()
@@ -206,7 +192,7 @@ async fn carry_out<S: StateMachine>(
                     .await?;
                     return staging::restore(disk, |staged| restore_and_keep(&mut *machine, at, staged));
                 }
-                let replace = || disk.replace(&mut *machine, disposal, faults.is_damaged.load(SeqCst));
+                let replace = || disk.replace(&mut *machine, disposal, is_damaged.load(SeqCst));
                 let _replacement = wait_for_space(waiting, replace).await?;
                 let mut restore = || staging::restore(disk, |staged| machine.restore(at, staged));
                 if disk.is_replica() {
@@ -232,7 +218,7 @@ async fn carry_out<S: StateMachine>(
         }
         FlushOp::Dispute(is_disputed) => Flushed::Dispute(dispute::record(disk, is_disputed)),
         FlushOp::Ledger(ledger, mut machine) => {
-            let saved = save_ledger(&ledger, machine.as_deref_mut(), disk, faults);
+            let saved = save_ledger(&ledger, machine.as_deref_mut(), disk, is_damaged);
             Flushed::Ledger(saved, machine)
         }
     }
@@ -244,7 +230,7 @@ fn save_ledger(
     ledger: &Ledger,
     outvoted: Option<&mut impl StateMachine>,
     disk: &StateDisk,
-    faults: &Faults,
+    is_damaged: &AtomicBool,
 ) -> io::Result<()> {
     let record = |is_complete: bool| {
         let held = if is_complete { Ok(()) } else { disk.hold_log() };
@@ -254,11 +240,11 @@ fn save_ledger(
         let is_unreadable = |damage: &Damage| damage.kind() != DamageKind::Diverged;
         return record(!ledger.damage().is_some_and(is_unreadable));
     };
-    // A replica cannot hold the host's log. Without the record, a restart applies that log and compares hashes again.
-    if !faults.is_damaged.load(SeqCst) {
+    if !is_damaged.load(SeqCst) {
         match flush_disputed(machine) {
             Flush::Done => return record(machine.durable() >= machine.applied().index),
             Flush::NoSpace => {
+                // A replica cannot hold the host's log. Without the record, a restart applies that log again.
                 if !disk.is_replica() {
                     record(false)?;
                 }
@@ -266,14 +252,11 @@ fn save_ledger(
             }
             Flush::Failed(error) => {
                 tracing::error!(%error, "cannot save the outvoted state");
-                faults.note(&error);
+                is_damaged.store(true, SeqCst);
             }
         }
     }
-    if disk.is_replica() && faults.is_fatal.load(SeqCst) {
-        let why = "the outvoted state must be saved first, but a job of the state machine has failed";
-        return Err(io::Error::other(why));
-    }
+    // Waiting cannot save this state, and without the record the next start would serve it.
     record(false)
 }
 

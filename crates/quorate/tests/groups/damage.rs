@@ -1,5 +1,7 @@
 //! A damaged replica is rebuilt on its own host.
 
+use std::time::Duration;
+
 use super::support::*;
 
 async fn repair_of(hosts: &Hosts, host: NodeId, group: GroupId) -> Repair {
@@ -38,6 +40,44 @@ async fn a_diverged_replica_is_rebuilt() {
     hosts.rest(&[1, 0, 0]).await;
 }
 
+/// The remedy deletes the replica, so its caller must learn that the state may be the right one.
+#[tokio::test]
+async fn a_replica_that_fails_as_diverged_is_diagnosed_as_diverged() {
+    const HOUR: Duration = Duration::from_secs(3600);
+    let limits: [fn(Builder) -> Builder; 2] = [|it| it.repair_limit(0, HOUR), |it| it.repair_limit(1, HOUR)];
+    for (limit, adjust) in limits.into_iter().enumerate() {
+        let hosts = Hosts::start_with(&THREE, adjust).await;
+        hosts.create(1, &THREE).await;
+        hosts.write(B, G1, 1).await;
+        assert_eq!(hosts.read(A, G1).await, [1]);
+        let replica = hosts.replica(A, G1).await;
+        if limit == 1 {
+            // This uses up the limit.
+            replica.report_damage(Damage::new(DamageKind::Corrupt, "injected"));
+            repair_of(&hosts, A, G1).await;
+        }
+        replica.report_damage(Damage::new(DamageKind::Diverged, "injected"));
+        until(|| hosts.on(A).failure(G1).is_some()).await;
+        let report = diagnose_failure(&hosts, A, G1).await.replicas.remove(&A).unwrap();
+        assert_eq!(report.damage, Some(DamageKind::Diverged), "{report:?}");
+    }
+}
+
+/// The first diagnosis that has the failure of this host's replica.
+async fn diagnose_failure(hosts: &Hosts, host: NodeId, group: GroupId) -> GroupDiagnosis {
+    within(async {
+        loop {
+            if let Ok(Some(diagnosis)) = hosts.on(host).diagnose(group, &[]).await
+                && matches!(diagnosis.replicas[&host].state, ReplicaState::Failed(_))
+            {
+                return diagnosis;
+            }
+            breathe().await;
+        }
+    })
+    .await
+}
+
 #[tokio::test]
 async fn a_corrupt_checkpoint_is_rebuilt() {
     let mut hosts = Hosts::start(&THREE).await;
@@ -70,6 +110,12 @@ async fn diverged_replicas_without_a_majority_serve_nothing_after_a_restart() {
             .find(|host| hosts.on(*host).failure(HASHED).is_some())
     })
     .await;
+    let diagnosis = diagnose_failure(&hosts, host, HASHED).await;
+    assert_eq!(diagnosis.replicas[&host].damage, Some(DamageKind::Diverged));
+    assert!(
+        matches!(&diagnosis.remedy, GroupRemedy::Restart(hosts) if hosts.contains(&host)),
+        "{diagnosis}"
+    );
     hosts.stop(host).await;
     // The next start applies nothing, so the write must be in the checkpoint.
     let last = if host == B { u64::MAX } else { 1 };

@@ -17,7 +17,7 @@ use super::{EventLog, Member, Record};
 use crate::Common;
 use crate::store::peer_requests::{self, Request};
 
-/// The least time between two writes of the file, unless the second one has a failover.
+/// The pause after a write of the file. A failover ends it.
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Runs until the node stops.

@@ -70,13 +70,7 @@ async fn a_dispute_that_replaces_nothing_leaves_the_spare_despite_a_restart() {
     let host = with_spare();
     let disk = host.for_replica((GroupId(1), NodeId(1)), Arc::new(host.clone()));
     for is_disputed in [true, false] {
-        carry_out::<Idle>(
-            FlushOp::Dispute(is_disputed),
-            &disk,
-            &Weak::new(),
-            &Faults::default(),
-        )
-        .await;
+        carry_out::<Idle>(FlushOp::Dispute(is_disputed), &disk, &Weak::new(), &false.into()).await;
         disk.recover();
         disk.retire_damaged(Disposal::of(is_disputed, false), false)
             .unwrap();
@@ -206,8 +200,7 @@ fn on_a_full_disk_a_verdict_is_recorded_only_where_the_log_can_be_held() {
 fn a_machine_takes_no_job_after_a_failed_one() {
     for is_replica in [false, true] {
         let (member, machine) = Member::start(is_replica);
-        let corrupt = Damage::new(DamageKind::Corrupt, "bad page");
-        member.carry_out(FlushOp::Job(Box::new(|| Err(corrupt.into()))));
+        member.carry_out(FlushOp::Job(Box::new(|| Err(io::Error::other("injected")))));
         let (is_recorded, machine) = member.record_verdict(machine);
         assert!(is_recorded);
         member.restore_disputed(machine);
@@ -216,16 +209,20 @@ fn a_machine_takes_no_job_after_a_failed_one() {
 }
 
 #[test]
-fn after_an_io_error_a_verdict_is_recorded_only_where_the_log_can_be_held() {
-    for (is_replica, fails_earlier) in [(false, false), (false, true), (true, false), (true, true)] {
+fn a_verdict_is_recorded_even_if_an_io_error_keeps_the_state_from_being_saved() {
+    for is_replica in [false, true] {
         let (member, machine) = Member::start(is_replica);
-        if fails_earlier {
-            member.carry_out(FlushOp::Job(Box::new(|| Err(io::Error::other("injected")))));
-        } else {
-            member.is_broken.store(true, SeqCst);
-        }
-        let (is_recorded, _) = member.record_verdict(machine);
-        assert_eq!([is_recorded, member.has_verdict()], [!is_replica; 2]);
+        member.is_broken.store(true, SeqCst);
+        let (is_recorded, machine) = member.record_verdict(machine);
+        assert!(is_recorded && member.has_verdict());
+        member.is_broken.store(false, SeqCst);
+        member.restore_disputed(machine);
+        assert!(
+            !member
+                .files_with_state()
+                .iter()
+                .any(|name| name.contains("outvoted"))
+        );
     }
 }
 
