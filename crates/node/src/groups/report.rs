@@ -107,7 +107,8 @@ impl fmt::Display for ReplicaState {
     }
 }
 
-/// One replica at one moment. Unless it takes part in Raft, only its state and its damage are known.
+/// One replica at one moment. Unless it takes part in Raft, only its state and its damage are known, and the last
+/// applied entry if it has failed after its start.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ReplicaReport {
@@ -125,7 +126,8 @@ pub struct ReplicaReport {
     pub outgoing: Vec<NodeId>,
     /// The last entry that its log has dropped. Hosts up to version 0.3.0 report neither this nor the following fields.
     pub base: Index,
-    /// The damage that is being repaired, or that keeps it from starting. A failed replica also reports a divergence.
+    /// The damage that is being repaired, or that keeps it from starting. A failed replica also reports a diverged or
+    /// disputed state.
     pub damage: Option<DamageKind>,
     /// What holds up its repair.
     pub obstacle: Option<RepairObstacle>,

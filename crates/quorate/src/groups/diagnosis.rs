@@ -194,7 +194,7 @@ impl Situation<'_> {
             return self.hosts_without(is_broken).map(GroupRemedy::SetReplicas);
         }
         if let Some(hosts) = hosts_with(|it| {
-            // After a restart, a replica that has failed as diverged votes again, and may be repaired.
+            // Only a restart shows whether a replica that has failed as diverged can vote and be repaired.
             let has_run = it.state.is_down() && it.applied > Index::ZERO;
             has_run
                 || (it.damage.is_none() && (it.state.is_down() || matches!(it.state, Blocked | Repairing)))

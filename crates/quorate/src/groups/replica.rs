@@ -144,16 +144,14 @@ fn explain(group: GroupId, mut fatal: Fatal) -> Fatal {
     fatal
 }
 
-/// A diverged state may be the right one, so whoever replaces the failed replica must know about it.
+/// The state of a replica whose driver has failed.
 fn failed_state<S: StateMachine>(shared: &Shared<S>) -> FailedState {
     let hosting = shared.hosting.as_ref().expect("a replica has a host");
-    let repair = shared.repair.status.borrow().current.clone();
-    let has_diverged = hosting.has_diverged.load(SeqCst)
-        || repair.is_some_and(|it| it.damage.kind() == DamageKind::Diverged);
-    FailedState {
-        damage: has_diverged.then_some(DamageKind::Diverged),
-        applied: Index(shared.log.applied.load(SeqCst)),
-    }
+    let applied = Index(shared.log.applied.load(SeqCst));
+    // An empty state has nothing to keep, and its report would look like that of a replica that cannot start.
+    let has_diverged = hosting.has_diverged.load(SeqCst) && applied > Index::ZERO;
+    let damage = has_diverged.then_some(DamageKind::Diverged);
+    FailedState { damage, applied }
 }
 
 impl<S: StateMachine> Host<S> {

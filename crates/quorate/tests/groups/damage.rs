@@ -63,11 +63,34 @@ async fn a_replica_that_fails_as_diverged_is_diagnosed_as_diverged() {
     }
 }
 
-/// The first diagnosis that has the failure of this host's replica.
+#[tokio::test]
+async fn a_replica_that_fails_during_a_dispute_is_diagnosed_as_diverged() {
+    let mut hosts = Hosts::start(&THREE).await;
+    done(|| hosts.on(A).create(HASHED, THREE)).await.unwrap();
+    hosts.write(C, HASHED, 1).await;
+    // Without the third hash, nobody is outvoted.
+    hosts.stop(C).await;
+    let replica = hosts.replica(A, HASHED).await;
+    let mut events = replica.events();
+    hosts.faults(A).set(HASHED, Fault::Diverges);
+    hosts.write(B, HASHED, 2).await;
+    replica_event(&mut events, |kind| matches!(kind, EventKind::Diverged { .. })).await;
+    hosts.faults(A).set(HASHED, Fault::ReportsFailure);
+    eventually(|| async {
+        let _ = replica.propose(insert(3)).await;
+        hosts.on(A).failure(HASHED).is_some()
+    })
+    .await;
+    let diagnosis = diagnose_failure(&hosts, A, HASHED).await;
+    assert_eq!(diagnosis.replicas[&A].damage, Some(DamageKind::Diverged));
+}
+
+/// The first stable diagnosis that has the failure of this host's replica.
 async fn diagnose_failure(hosts: &Hosts, host: NodeId, group: GroupId) -> GroupDiagnosis {
     within(async {
         loop {
             if let Ok(Some(diagnosis)) = hosts.on(host).diagnose(group, &[]).await
+                && diagnosis.remedy != GroupRemedy::Wait
                 && matches!(diagnosis.replicas[&host].state, ReplicaState::Failed(_))
             {
                 return diagnosis;

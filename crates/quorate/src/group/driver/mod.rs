@@ -195,8 +195,9 @@ impl<S: StateMachine> Driver<S> {
         // The first event starts the node's clock.
         self.node.step(self.now(), Event::Wake);
         loop {
-            let now = self.turn()?;
+            let now = self.turn().inspect_err(|_| self.publish_divergence())?;
             if let Err(fatal) = self.check_agreement(now).and_then(|()| self.check_history()) {
+                self.publish_divergence();
                 // The others must still get this member's hash or history.
                 self.close_connections().await;
                 return Err(fatal);
