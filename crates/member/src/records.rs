@@ -5,6 +5,7 @@ pub(crate) mod activity;
 pub mod events;
 pub(crate) mod journal;
 pub(crate) mod lease_owners;
+pub(crate) mod writes;
 
 use std::sync::Arc;
 
@@ -15,4 +16,5 @@ pub struct Records {
     pub events: Arc<events::EventLog>,
     pub journal: Arc<journal::Journal>,
     pub(crate) lease_owners: Arc<lease_owners::Owners>,
+    pub(crate) writes: writes::Writes,
 }

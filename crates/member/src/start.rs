@@ -24,6 +24,7 @@ use crate::keyspaces::{self, zookeeper};
 use crate::observers::Observers;
 use crate::records::events::EventLog;
 use crate::records::journal::Recorder;
+use crate::records::writes::Writes;
 use crate::records::{self, Records};
 use crate::store::machine::KvMachine;
 use crate::store::member::{MemberState, NodeConfig};
@@ -240,6 +241,7 @@ impl Handles {
             tasks,
             failed,
             events: handles.records.events.clone(),
+            writes: handles.records.writes.clone(),
         };
         Ok((handles, running))
     }
@@ -265,6 +267,7 @@ pub struct Running {
     /// Why this member must stop, if one of its tasks finds a reason.
     failed: mpsc::Receiver<Fatal>,
     events: Arc<EventLog>,
+    writes: Writes,
 }
 
 impl Running {
@@ -302,7 +305,8 @@ impl Running {
         Err(Fatal::Panic(why))
     }
 
-    /// Waits for the node to end after [`Handle::shutdown`], then cancels the tasks.
+    /// Waits for the node to end after [`Handle::shutdown`], and for the last writes to its directory. Then cancels
+    /// the tasks.
     ///
     /// # Errors
     /// If the node failed before or during the shutdown.
@@ -310,11 +314,13 @@ impl Running {
         let Running {
             node,
             events,
+            writes,
             tasks: _tasks,
             ..
         } = self;
         let ended = node.await;
         events.close(&ended);
+        writes.finish().await;
         ended
     }
 }

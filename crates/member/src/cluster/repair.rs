@@ -145,7 +145,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         () = record_store_repairs(&cluster) => {}
         _ = others => {}
         () = peers::follow_repairs(&cluster) => {}
-        () = cluster.repairs().history.save_changes() => {}
+        () = cluster.repairs().history.save_changes(&cluster.records.writes) => {}
         () = cluster.stopping() => {}
     }
 }

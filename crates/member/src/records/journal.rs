@@ -167,7 +167,7 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
         &common.records.journal,
         common.member.status.borrow().last_log.index.0,
     );
-    let loaded = on_disk(&files, move |files| files.load(last_index)).await;
+    let loaded = on_disk(common, &files, move |files| files.load(last_index)).await;
     let (loaded, deletions) = loaded.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the revision journal: the times of earlier revisions are unknown");
         Default::default()
@@ -181,7 +181,7 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
         // The cluster was rolled back, and will use these revisions again.
         (*journal.log(), saved) = (Log::default(), 0);
         *journal.deletions() = Deletions::default();
-        if let Err(error) = on_disk(&files, Files::discard).await {
+        if let Err(error) = on_disk(common, &files, Files::discard).await {
             tracing::warn!(%error, "cannot delete the revision journal");
         }
     }
@@ -202,7 +202,7 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
                 files.append(&log, saved, index)?;
                 files.append_notes(&notes, index)
             };
-            let appended = on_disk(&files, append).await;
+            let appended = on_disk(common, &files, append).await;
             match &appended {
                 Ok(()) => saved = last,
                 Err(error) if !is_failing => tracing::warn!(%error, "cannot write the revision journal"),
@@ -217,11 +217,12 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
 }
 
 async fn on_disk<T: Send + 'static>(
+    common: &Common,
     files: &Files,
     work: impl FnOnce(&Files) -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {
     let files = files.clone();
-    quorate_env::spawn_blocking(move || work(&files)).await?
+    common.records.writes.run(move || work(&files)).await
 }
 
 #[cfg(test)]

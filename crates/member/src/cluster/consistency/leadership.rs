@@ -68,7 +68,7 @@ pub(super) async fn avoid_while_damaged(cluster: &Arc<Cluster>) {
             suspicion = None;
             let marker = marker.clone();
             // There may be none. If one stays, the next start compares once more.
-            let _ = quorate_env::spawn_blocking(move || fs::remove_file(&marker)).await;
+            let _ = cluster.records.writes.run(move || fs::remove_file(&marker)).await;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }

@@ -77,8 +77,7 @@ impl JoiningMarker {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => disk.sync_dir(),
         };
-        let removed = quorate_env::spawn_blocking(remove).await;
-        removed.map_err(io::Error::other)??;
+        cluster.records.writes.run(remove).await?;
         self.is_set.store(false, Relaxed);
         Ok(())
     }

@@ -13,6 +13,8 @@ use quorate_base::disk::replace_file;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Notify;
 
+use crate::records::writes::Writes;
+
 const NAME: &str = "repair-history";
 const STAGING: &str = "repair-history.new";
 /// No valid file is larger.
@@ -170,7 +172,7 @@ impl History {
     }
 
     /// Writes the file after each change. Never completes.
-    pub(super) async fn save_changes(&self) {
+    pub(super) async fn save_changes(&self, writes: &Writes) {
         let mut is_failing = false;
         loop {
             self.changed.notified().await;
@@ -178,8 +180,7 @@ impl History {
                 continue;
             };
             let content = self.lock().clone();
-            let saved = quorate_env::spawn_blocking(move || content.save(&*disk)).await;
-            let saved = saved.unwrap_or_else(|panic| Err(io::Error::other(panic)));
+            let saved = writes.run(move || content.save(&*disk)).await;
             let was_failing = std::mem::replace(&mut is_failing, saved.is_err());
             if let (Err(error), false) = (saved, was_failing) {
                 tracing::warn!(%error, file = NAME, "cannot save the history of repairs: keeping it in memory");

@@ -40,6 +40,5 @@ async fn in_data_dir<T: Send + 'static>(
     work: fn(&Path) -> io::Result<T>,
 ) -> io::Result<T> {
     let dir = cluster.member.config.data_dir.clone();
-    let done = quorate_env::spawn_blocking(move || work(&dir)).await;
-    done.map_err(io::Error::other)?
+    cluster.records.writes.run(move || work(&dir)).await
 }

@@ -77,7 +77,11 @@ async fn persist(common: &Common, member: &Member) {
         }
         let saved = log.clone();
         // The panic hook reports a panic, and the next change is another attempt.
-        let _ = spawn_blocking(move || saved.save()).await;
+        let save = move || {
+            saved.save();
+            Ok(())
+        };
+        let _ = common.records.writes.run(save).await;
         pause(log).await;
     }
 }
