@@ -97,10 +97,14 @@ impl Rejoin {
                     view.leads && view.cluster == own.view.cluster
                 })
                 .await;
-            match own
-                .diagnose(&survey.replies)
-                .filter(|_| !reaches_leader(node, &node.status()))
-            {
+            // Without a membership, the status cannot show that the last leader is gone. Then only the survey can, and
+            // `NoLeader` means that it has found a leader that lists this member.
+            let now = node.status();
+            let is_led = |cause: &Cause| {
+                reaches_leader(node, &now)
+                    && (!now.membership.members.is_empty() || *cause == Cause::NoLeader)
+            };
+            match own.diagnose(&survey.replies).filter(|cause| !is_led(cause)) {
                 Some(Cause::Superseded) if self.is_automatic() => return,
                 Some(cause) => self.reporter.report(
                     &wording::describe(cause, &membership.members),

@@ -58,3 +58,29 @@ fn a_joining_member_reports_that_its_voters_have_forgotten_its_new_id() {
     });
     run.expect_success(0);
 }
+
+/// Its membership is empty, so its status does not show that the leader is disconnected.
+#[test]
+fn a_joining_member_that_has_only_heard_its_leader_reports_that_the_voters_have_forgotten_it() {
+    let run = on_members(0, VOTERS + 1, async |cluster| {
+        let (voters, learner) = (cluster.voters(), &cluster.members[VOTERS]);
+        let copies = Vec::from_iter(voters.iter().map(|it| it.volume.copy(DATA)));
+        super::restart_without_identity(learner);
+        let status = || learner.replica().map(|it| it.node().status());
+        while status().is_none_or(|now| now.leader.is_none()) {
+            tokio::time::sleep(std::time::Duration::from_micros(100)).await;
+        }
+        for (machine, copy) in voters.iter().zip(copies) {
+            machine.kill();
+            machine.replace_data(copy);
+        }
+        cluster.start(voters).await;
+        tokio::time::sleep(SETTLING).await;
+        let status = status().unwrap();
+        assert!(status.leader.is_some() && status.membership.members.is_empty());
+        let cause = learner.advice().map(|advice| advice.cause);
+        assert_eq!(cause, Some(quorate::rejoin::Cause::NotListed));
+        Ok(())
+    });
+    run.expect_success(0);
+}
