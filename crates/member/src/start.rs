@@ -242,6 +242,7 @@ impl Handles {
             failed,
             events: handles.records.events.clone(),
             writes: handles.records.writes.clone(),
+            outcome: None,
         };
         Ok((handles, running))
     }
@@ -268,6 +269,7 @@ pub struct Running {
     failed: mpsc::Receiver<Fatal>,
     events: Arc<EventLog>,
     writes: Writes,
+    outcome: Option<Result<(), Fatal>>,
 }
 
 impl Running {
@@ -284,10 +286,11 @@ impl Running {
     /// # Errors
     /// Why the member could not continue.
     pub async fn ended(&mut self, other_panic: impl Future<Output = String>) -> Result<(), Fatal> {
-        let ended = self.wait_for_end(other_panic).await;
-        // This does not await, because a `select!` must not cancel the call after the node has ended.
-        self.events.close(&ended);
-        ended
+        if self.outcome.is_none() {
+            let ended = self.wait_for_end(other_panic).await;
+            self.note_end(ended);
+        }
+        self.finish().await
     }
 
     async fn wait_for_end(&mut self, other_panic: impl Future<Output = String>) -> Result<(), Fatal> {
@@ -305,22 +308,29 @@ impl Running {
         Err(Fatal::Panic(why))
     }
 
-    /// Waits for the node to end after [`Handle::shutdown`], and for the last writes to its directory. Then cancels
-    /// the tasks.
+    /// Waits for the node to end after [`Handle::shutdown`], and up to two seconds for running writes to its directory.
+    /// Then cancels the tasks.
     ///
     /// # Errors
     /// If the node failed before or during the shutdown.
-    pub async fn join(self) -> Result<(), Fatal> {
-        let Running {
-            node,
-            events,
-            writes,
-            tasks: _tasks,
-            ..
-        } = self;
-        let ended = node.await;
-        events.close(&ended);
-        writes.finish().await;
-        ended
+    pub async fn join(mut self) -> Result<(), Fatal> {
+        if self.outcome.is_none() {
+            let ended = (&mut self.node).await;
+            self.note_end(ended);
+        }
+        self.finish().await
+    }
+
+    /// The outcome is stored because a `select!` may cancel the caller's next wait, and the node yields it only once.
+    fn note_end(&mut self, ended: Result<(), Fatal>) {
+        self.events.close(&ended);
+        self.outcome = Some(ended);
+    }
+
+    async fn finish(&mut self) -> Result<(), Fatal> {
+        if !matches!(self.outcome, Some(Err(Fatal::DiskHangs))) {
+            self.writes.finish().await;
+        }
+        self.outcome.take().expect("the node has ended")
     }
 }

@@ -8,7 +8,7 @@ use quorate::{ElectionCause, EventKind as NodeEvent, StepDownCause, TransferReas
 use quorate_admin::Millis;
 use quorate_admin::cluster::{Event, EventKind};
 use quorate_base::NodeId;
-use quorate_env::{JoinSet, spawn_blocking};
+use quorate_env::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use super::file::{EventFile, Exit};
@@ -43,8 +43,8 @@ async fn persist(common: &Common, member: &Member) {
     // The task is restarted after a panic.
     if log.file.get().is_none() {
         let dir = common.member.config.data_dir.clone();
-        let opened = spawn_blocking(move || EventFile::open(&dir).map(|file| (file.load(), file))).await;
-        match opened.unwrap_or_else(|error| Err(std::io::Error::other(error))) {
+        let open = move || EventFile::open(&dir).map(|file| (file.load(), file));
+        match common.records.writes.run(open).await {
             Ok((previous, file)) => {
                 let exit = previous.as_ref().map(|previous| previous.exit);
                 if let Some(mut previous) = previous {
