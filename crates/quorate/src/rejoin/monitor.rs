@@ -81,7 +81,8 @@ impl Rejoin {
                 }
                 continue;
             }
-            let (own, membership) = (running(node, self.features), node.status().membership);
+            let (own, before) = (running(node, self.features), node.status());
+            let membership = &before.membership;
             let mut contacts = Contacts::new(&own.addresses);
             contacts.extend(
                 membership
@@ -89,7 +90,7 @@ impl Rejoin {
                     .values()
                     .flat_map(|member| member.addresses.clone()),
             );
-            if membership.members.is_empty() {
+            if membership.members.is_empty() || has_unlisted_leader(&before) {
                 contacts.extend(self.first_contacts.clone());
             }
             let survey = contacts
@@ -97,12 +98,11 @@ impl Rejoin {
                     view.leads && view.cluster == own.view.cluster
                 })
                 .await;
-            // Without a membership, the status cannot show that the last leader is gone. Then only the survey can, and
+            // The status has no connection to an unlisted leader, so only the survey can show that it is gone.
             // `NoLeader` means that it has found a leader that lists this member.
             let now = node.status();
             let is_led = |cause: &Cause| {
-                reaches_leader(node, &now)
-                    && (!now.membership.members.is_empty() || *cause == Cause::NoLeader)
+                reaches_leader(node, &now) && (!has_unlisted_leader(&now) || *cause == Cause::NoLeader)
             };
             match own.diagnose(&survey.replies).filter(|cause| !is_led(cause)) {
                 Some(Cause::Superseded) if self.is_automatic() => return,
@@ -204,6 +204,13 @@ fn config_with_witness<S: StateMachine>(node: &Handle<S>, status: &Status) -> qu
         .witness()
         .and_then(|_| config.after(&[Change::witness(Some(witness))]).ok());
     with_witness.unwrap_or(config)
+}
+
+/// Whether this member has heard from a leader that its log does not have yet, as while it joins.
+fn has_unlisted_leader(status: &Status) -> bool {
+    status
+        .leader
+        .is_some_and(|id| !status.membership.members.contains_key(&id))
 }
 
 /// A learner never campaigns, so it remembers its last leader for as long as no other appears. If all voters were wiped,

@@ -77,7 +77,10 @@ fn a_joining_member_that_has_only_heard_its_leader_reports_that_the_voters_have_
         cluster.start(voters).await;
         tokio::time::sleep(SETTLING).await;
         let status = status().unwrap();
-        assert!(status.leader.is_some() && status.membership.members.is_empty());
+        assert!(
+            status.leader.is_some() && status.membership.members.is_empty(),
+            "the voters must fail between the first heartbeat and the first entries"
+        );
         let cause = learner.advice().map(|advice| advice.cause);
         assert_eq!(cause, Some(quorate::rejoin::Cause::NotListed));
         Ok(())
