@@ -26,7 +26,7 @@ DIRECTORIES = 30
 # Filler nodes in each directory, which make a snapshot take long enough to overlap with writes.
 FILLERS = 100
 SNAP_COUNT = 1000
-# Rounds are added until one has used a fuzzy snapshot.
+# Rounds are added until one has used a fuzzy snapshot, and in place of those in which ZooKeeper has no valid tree.
 MAX_EXTRA_ROUNDS = 20
 NO_NODE = -101
 FLAGS = [f"--zookeeper-super-digest={SUPER_DIGEST}", f"--zookeeper-max-session-timeout={SESSION_TIMEOUT_MS}ms"]
@@ -118,6 +118,11 @@ def used_fuzzy_snapshot(servers: Imported) -> bool:
     return int.from_bytes((servers.sources[0] / "version-2" / found[1]).read_bytes()[-21:-13]) > int(found[2], 16)
 
 
+def digest_mismatches(zookeeper: Release) -> int:
+    """How many of its starts have replayed a fuzzy snapshot wrongly, according to its own log."""
+    return zookeeper.logs[0].read_text().count("First digest mismatch on txn")
+
+
 def differences(tree: Mapping[str, Node], expected: Mapping[str, Node]) -> list[object]:
     paths = sorted(path for path in {*tree, *expected} if tree.get(path) != expected.get(path))
     return [(path, tree.get(path), expected.get(path)) for path in paths[:3]]
@@ -172,27 +177,33 @@ def export(report: Report, directory: Path, binary: Path, quorate: Imported) -> 
 def migrate(report: Report, directory: Path, binary: Path, rounds: int, generator: random.Random) -> None:
     zookeeper = Release(LATEST, {"snapCount": str(SNAP_COUNT)}, {})
     with running(zookeeper, directory):
-        session, fuzzy = Session(zookeeper.addresses[0]), 0
+        session, fuzzy, compared = Session(zookeeper.addresses[0]), 0, 0
         prepare(session)
         for number in range(1, rounds + MAX_EXTRA_ROUNDS + 1):
             kill_under_load(zookeeper, generator)
             source = shutil.copytree(zookeeper.data_directories[0], directory / f"source-{number}")
+            mismatches = digest_mismatches(zookeeper)
             zookeeper.start(0)
             expected = as_imported(dump(zookeeper.addresses[0]))
-            quorate = Imported(binary, 3 if number >= rounds else 1, [source], FLAGS)
+            is_valid = digest_mismatches(zookeeper) == mismatches
+            compared += is_valid
+            quorate = Imported(binary, 3 if compared >= rounds else 1, [source], FLAGS)
             with running(quorate, directory):
-                fuzzy += used_fuzzy_snapshot(quorate)
                 print(f"  round {number}: {quorate.output.splitlines()[0]}", flush=True)
                 report.equal(f"round {number}: the tree has the logged digest", "matches the digest" in quorate.output, True)
+                if not is_valid:
+                    print(f"  round {number}: ZooKeeper's own tree does not have that digest, so another round is added", flush=True)
+                    continue
+                fuzzy += used_fuzzy_snapshot(quorate)
                 for i, address in enumerate(quorate.addresses):
                     report.equal(f"round {number}: {len(expected)} nodes on member {i}", differences(dump(address), expected), [])
-                if number >= rounds and fuzzy:
+                if compared >= rounds and fuzzy:
                     sequential = Session(zookeeper.addresses[0]).call(Op.CREATE, "/d0/next-", b"", OPEN, 2)[0]
                     continue_session(report, quorate, session, sequential)
                     report.equal("long timeouts are reported", "--zookeeper-max-session-timeout" in quorate.output, True)
                     export(report, directory, binary, quorate)
                     break
-        report.equal(f"{fuzzy} of the imported snapshots were fuzzy", fuzzy > 0, True)
+        report.equal(f"{fuzzy} of the {compared} compared snapshots were fuzzy", fuzzy > 0 and compared >= rounds, True)
 
 
 def main(arguments: Sequence[str]) -> int:
