@@ -141,6 +141,13 @@ async fn a_leader_that_is_cut_off_is_replaced_and_catches_up() {
 /// Only its clock or a majority can tell the old leader that there is a new one.
 #[tokio::test]
 async fn a_leader_that_was_paused_and_is_cut_off_reads_nothing_stale() {
+    // A round shows nothing if a busy machine lets the lease lapse before the pause.
+    for _ in 0..4 {
+        pause_and_cut_off_the_leader().await;
+    }
+}
+
+async fn pause_and_cut_off_the_leader() {
     let (network, dir) = (MemNetwork::new(), TempDir::new());
     let mut nodes = Vec::new();
     for id in 1..=3 {
