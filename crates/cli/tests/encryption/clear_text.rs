@@ -204,7 +204,7 @@ fn own_record(server: &Server) -> Option<PathBuf> {
 async fn one_follower_with_a_key_marks_the_cluster_until_it_too_turns_encryption_off() {
     // Only its archive and key file are used.
     let it = Setup::new(&[]);
-    let key = it.key_file("key", &[]);
+    let (key, new) = (it.key_file("key", &[]), format!("{}-new", it.archive));
     let mut cluster = Cluster::new("encryption", 3, &[&format!("--backup-to={}", it.archive)]);
     cluster.servers[0].add_flag("--election-priority=high");
     cluster.servers[1].add_flag("--election-priority=low");
@@ -217,16 +217,14 @@ async fn one_follower_with_a_key_marks_the_cluster_until_it_too_turns_encryption
     .await;
 
     // The member that had the key is down, and the location is new.
-    let mut new = Setup::new(&[]);
-    new.archive += "-new";
     cluster.servers.iter_mut().for_each(Server::kill);
     for server in &mut cluster.servers {
         server.add_flag("--backup-key-file=");
-        server.add_flag(&format!("--backup-to={}", new.archive));
+        server.add_flag(&format!("--backup-to={new}"));
     }
     cluster.servers[0].start();
     cluster.servers[2].start();
-    wait_for_refusal(&cluster, &new.archive, "the cluster has recorded").await;
+    wait_for_refusal(&cluster, &new, "the cluster has recorded").await;
 
     let restart = async |server: &mut Server, is_off: bool| {
         if server.is_running() {
@@ -238,9 +236,9 @@ async fn one_follower_with_a_key_marks_the_cluster_until_it_too_turns_encryption
     // The flag on the other members is not enough, whether n2 is down or up.
     restart(&mut cluster.servers[2], true).await;
     restart(&mut cluster.servers[0], true).await;
-    wait_for_refusal(&cluster, &new.archive, "the cluster has recorded").await;
+    wait_for_refusal(&cluster, &new, "the cluster has recorded").await;
     cluster.servers[1].start_and_serve().await;
-    wait_for_refusal(&cluster, &new.archive, "n2 has recorded").await;
+    wait_for_refusal(&cluster, &new, "n2 has recorded").await;
 
     for is_off in [true, false] {
         for at in [2, 1, 0] {
@@ -252,7 +250,7 @@ async fn one_follower_with_a_key_marks_the_cluster_until_it_too_turns_encryption
             fs::read(file).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(&secret))
         };
         wait_for("clear text", async || {
-            files(&new.archive).iter().any(has_put).then_some(())
+            files(&new).iter().any(has_put).then_some(())
         })
         .await;
     }
