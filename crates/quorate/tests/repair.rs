@@ -17,7 +17,9 @@ use quorate::{
     State, Verdict, start,
 };
 
-use crate::common::{Nodes, TempDir, alone, breathe, commit, compact_past, fate, stop, until, within};
+use crate::common::{
+    Nodes, TempDir, alone, breathe, commit, compact_past, fate, panic_in_driver, stop, until, within,
+};
 
 const ADD: &[u8] = b"a";
 /// Adds the ID of the member that applies it.

@@ -72,7 +72,7 @@ pub(crate) struct Hosting {
     pub log_base: AtomicU64,
     /// A recovery has abandoned this replica's history.
     pub is_superseded: AtomicBool,
-    /// The driver has failed while the state was diverged or disputed.
+    /// The driver has ended while the state was diverged or disputed.
     pub has_diverged: AtomicBool,
     /// The recovery for which the driver has ended.
     pub recovery: OnceLock<Recovery>,

@@ -22,7 +22,7 @@ use crate::error::Fatal;
 use crate::groups::dispute;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging::wait_for_space;
-use crate::host::work::catch_task_panic;
+use crate::host::work::{catch_panic, catch_task_panic};
 
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {
@@ -43,6 +43,8 @@ pub(crate) enum FlushOp<S> {
     History(HistoryFile, Disposal),
     /// Saves the record of repairs, and before it an outvoted machine whose latest entries are only in memory.
     Ledger(Ledger, Option<Box<S>>),
+    /// Adds damage to the record of repairs when the node ends. The machine is absent if another thread has it.
+    LastDamage(Damage, Option<Box<S>>),
     /// Records whether the state of one of many groups is disputed.
     Dispute(bool),
 }
@@ -143,7 +145,7 @@ impl<S: StateMachine> Flusher<S> {
             | FlushOp::Replace { disposal, .. }
             | FlushOp::Retire { disposal, .. } => disk.note(disposal),
             FlushOp::Dispute(is_disputed) => disk.note(Disposal::of(is_disputed, false)),
-            FlushOp::Job(_) | FlushOp::Ledger(..) => {}
+            FlushOp::Job(_) | FlushOp::Ledger(..) | FlushOp::LastDamage(..) => {}
         }
         let (waiting, is_damaged) = (Arc::downgrade(&self.waiting), self.is_damaged.clone());
         self.lane.put_pausing(Box::pin(async move {
@@ -221,6 +223,13 @@ async fn carry_out<S: StateMachine>(
             let saved = save_ledger(&ledger, machine.as_deref_mut(), disk, is_damaged);
             Flushed::Ledger(saved, machine)
         }
+        FlushOp::LastDamage(damage, mut machine) => {
+            let saved = save_last_damage(damage, machine.as_deref_mut(), disk, is_damaged);
+            Flushed::Ledger(
+                saved.inspect_err(|error| tracing::error!(%error, "cannot record the damage")),
+                None,
+            )
+        }
     }
 }
 
@@ -258,6 +267,24 @@ fn save_ledger(
     }
     // Waiting cannot save this state, and without the record the next start would serve it.
     record(false)
+}
+
+/// Like [`save_ledger`], but records the damage even if the state is not saved. The next start would otherwise serve it.
+fn save_last_damage(
+    damage: Damage,
+    machine: Option<&mut impl StateMachine>,
+    disk: &StateDisk,
+    is_damaged: &AtomicBool,
+) -> io::Result<()> {
+    let outvoted = machine.filter(|_| damage.kind() == DamageKind::Diverged);
+    // The recent repairs must still count toward the limit, but an unreadable ledger must not prevent this one.
+    let mut ledger = Ledger::load(disk).unwrap_or_default();
+    ledger.open(damage);
+    let save = |machine| catch_panic(|| Ok(save_ledger(&ledger, Some(machine), disk, is_damaged)));
+    if matches!(outvoted.map(save), Some(Ok(Ok(())))) {
+        return Ok(());
+    }
+    ledger.save(disk).and(disk.hold_log())
 }
 
 /// Has the machine itself keep its disputed state, with the calls of a repair. Its files may have any names.

@@ -587,3 +587,28 @@ pub async fn join_when_reachable(others: &[String], own: &[String]) -> quorate::
     })
     .await
 }
+
+/// Makes the driver of a node that refuses reads panic, through the waker of such a read.
+pub async fn panic_in_driver<S: quorate::StateMachine>(node: &quorate::Handle<S>) {
+    struct Panics(tokio::sync::Notify);
+
+    impl std::task::Wake for Panics {
+        fn wake(self: std::sync::Arc<Self>) {
+            self.0.notify_one();
+            panic!("injected");
+        }
+    }
+
+    let refusal = Err(quorate::ReadError(quorate::Reason::Busy));
+    assert_eq!(within(node.local(|_| ())).await, refusal);
+    let panics = std::sync::Arc::new(Panics(Default::default()));
+    let waker = panics.clone().into();
+    loop {
+        // The driver may answer before the waker is registered.
+        let mut read = std::pin::pin!(tokio::task::unconstrained(node.local(|_| ())));
+        match read.as_mut().poll(&mut std::task::Context::from_waker(&waker)) {
+            std::task::Poll::Ready(answer) => assert_eq!(answer, refusal),
+            std::task::Poll::Pending => return within(panics.0.notified()).await,
+        }
+    }
+}

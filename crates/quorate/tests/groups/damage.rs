@@ -85,6 +85,48 @@ async fn a_replica_that_fails_during_a_dispute_is_diagnosed_as_diverged() {
     assert_eq!(diagnosis.replicas[&A].damage, Some(DamageKind::Diverged));
 }
 
+/// Reports the replica of `G1` on `A` as diverged while its machine is blocked. Returns once it refuses reads.
+async fn diverged_and_busy() -> (Hosts, Replica) {
+    let hosts = Hosts::start(&THREE).await;
+    hosts.create(1, &THREE).await;
+    hosts.write(B, G1, 1).await;
+    assert_eq!(hosts.read(A, G1).await, [1]);
+    let (replica, other) = (hosts.replica(A, G1).await, hosts.replica(B, G1).await);
+    hosts.faults(A).set(G1, Fault::Blocks);
+    eventually(|| async {
+        let _ = other.propose(insert(2)).await;
+        hosts.faults(A).state().blocked.contains(&G1)
+    })
+    .await;
+    replica.report_damage(Damage::new(DamageKind::Diverged, "injected"));
+    assert_eq!(within(replica.local(|_| ())).await, Err(ReadError(Reason::Busy)));
+    (hosts, replica)
+}
+
+#[tokio::test]
+async fn a_verdict_outlasts_a_panic_of_the_driver_while_the_machine_is_busy() {
+    let (mut hosts, replica) = diverged_and_busy().await;
+    panic_in_driver(&replica).await;
+    hosts.faults(A).clear();
+    let diagnosis = diagnose_failure(&hosts, A, G1).await;
+    assert_eq!(diagnosis.replicas[&A].damage, Some(DamageKind::Diverged));
+    hosts.stop(A).await;
+    hosts.restart(A).await;
+    assert_eq!(repair_of(&hosts, A, G1).await.damage.kind(), DamageKind::Diverged);
+}
+
+#[tokio::test]
+async fn a_verdict_outlasts_a_shutdown_while_the_machine_is_busy() {
+    let (mut hosts, replica) = diverged_and_busy().await;
+    let faults = hosts.sites[&A].faults.clone();
+    tokio::join!(hosts.stop(A), async {
+        eventually(|| async { replica.local(|_| ()).await == Err(ReadError(Reason::Stopped)) }).await;
+        faults.clear();
+    });
+    hosts.restart(A).await;
+    assert_eq!(repair_of(&hosts, A, G1).await.damage.kind(), DamageKind::Diverged);
+}
+
 /// The first stable diagnosis that has the failure of this host's replica.
 async fn diagnose_failure(hosts: &Hosts, host: NodeId, group: GroupId) -> GroupDiagnosis {
     within(async {

@@ -17,7 +17,7 @@ use quorate_testkit::disk::MemDisk;
 pub use shard::{HASHED, Machine, Replica, Shard, insert, insert_padded};
 use tokio::runtime::Runtime;
 
-pub use crate::common::{CLUSTER, TempDir, breathe};
+pub use crate::common::{CLUSTER, TempDir, breathe, panic_in_driver};
 
 /// These differ from the IDs that replicas have within their groups, which begin at 1.
 pub const A: NodeId = NodeId(0xa0);

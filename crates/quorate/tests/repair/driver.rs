@@ -99,33 +99,55 @@ async fn each_obstacle_is_one_event_and_a_repair_that_fails_has_ended() {
     cluster.finish().await;
 }
 
+/// Has member 3 restore a snapshot, because its state is lost or its log is behind. The restore waits until the result
+/// is dropped.
+async fn hold_up_a_restore(cluster: &mut Cluster, is_lost: bool) -> mpsc::Sender<()> {
+    let status = cluster.node(3).subscribe();
+    cluster.stop_member(3).await;
+    let last = status.borrow().last_log.index;
+    if is_lost {
+        fs::remove_file(cluster.file(3, "checkpoint")).unwrap();
+    } else {
+        compact_past(&[1, 2].map(|id| cluster.node(id)), last, ADD).await;
+    }
+    let (entered, mut has_entered) = tokio::sync::mpsc::unbounded_channel();
+    let (hold, held) = mpsc::channel::<()>();
+    let held = Mutex::new(held);
+    start_hooked(cluster, "checkpoint.new", move || {
+        let _ = (entered.send(()), held.lock().unwrap().recv());
+        Ok(())
+    })
+    .await;
+    within(has_entered.recv()).await;
+    hold
+}
+
 #[tokio::test]
 async fn nothing_is_served_during_a_rebuild_or_while_a_report_waits_for_a_restore() {
     for is_lost in [true, false] {
         let mut cluster = Cluster::start(3, false).await;
-        let status = cluster.node(3).subscribe();
-        cluster.stop_member(3).await;
-        let last = status.borrow().last_log.index;
-        if is_lost {
-            fs::remove_file(cluster.file(3, "checkpoint")).unwrap();
-        } else {
-            compact_past(&[1, 2].map(|id| cluster.node(id)), last, ADD).await;
-        }
-        let (entered, mut has_entered) = tokio::sync::mpsc::unbounded_channel();
-        let (hold, held) = mpsc::channel::<()>();
-        let held = Mutex::new(held);
-        start_hooked(&mut cluster, "checkpoint.new", move || {
-            let _ = (entered.send(()), held.lock().unwrap().recv());
-            Ok(())
-        })
-        .await;
-        within(has_entered.recv()).await;
+        let hold = hold_up_a_restore(&mut cluster, is_lost).await;
         cluster.node(3).report_damage(corrupt());
         assert_eq!(within(cluster.node(3).local(|_| ())).await, BUSY);
         drop(hold);
         cluster.repaired(3, 1).await;
         cluster.finish().await;
     }
+}
+
+#[tokio::test]
+async fn a_verdict_outlasts_a_panic_of_the_driver_during_a_restore() {
+    let mut cluster = Cluster::start(3, false).await;
+    let hold = hold_up_a_restore(&mut cluster, false).await;
+    let node = cluster.node(3);
+    node.report_damage(Damage::new(DamageKind::Diverged, "wrong sum"));
+    panic_in_driver(&node).await;
+    drop(hold);
+    let (_, running) = cluster.members.remove(&3).unwrap();
+    assert!(matches!(fate(running).await, Fatal::Panic(_)));
+    cluster.start_member(3).await.unwrap();
+    assert_eq!(cluster.repaired(3, 1).await.damage.kind(), DamageKind::Diverged);
+    cluster.finish().await;
 }
 
 #[tokio::test]

@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quorate_base::machine::Overflow;
-use quorate_base::{DamageKind, Index, LogId, LogRetention, StateMachine};
+use quorate_base::{Damage, DamageKind, Index, LogId, LogRetention, StateMachine};
 use quorate_node::displaced::Disposal;
 use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, Token};
 use quorate_node::history::HistoryFile;
@@ -433,13 +433,13 @@ impl<S: StateMachine> MachineHost<S> {
         self.flusher.put(FlushOp::Ledger(ledger, machine));
     }
 
-    /// Like [`save_ledger`](Self::save_ledger), for a node that ends and so cannot wait for space. The damage is recorded
-    /// even if the state is not saved, or the next start would serve that state.
-    pub(crate) fn save_last_ledger(&mut self, ledger: Ledger) {
-        if self.is_unsaved {
-            self.save_ledger(ledger.clone());
+    /// Adds damage to the ledger of a node that ends, and so can wait neither for the machine nor for disk space.
+    pub(crate) fn save_last_damage(&mut self, damage: Damage) {
+        if self.is_idle() {
+            self.stop(damage.kind());
         }
-        self.flusher.put(FlushOp::Ledger(ledger, None));
+        let machine = self.is_idle().then(|| self.take_stopped());
+        self.flusher.put(FlushOp::LastDamage(damage, machine));
     }
 
     /// The flusher returns the outvoted machine.

@@ -53,7 +53,7 @@ use crate::group::inbox::{Batch, Done};
 use crate::group::membership::Membership;
 use crate::host::disk_thread::DiskThread;
 use crate::host::flusher::Flushed;
-use crate::host::work::Report;
+use crate::host::work::{Report, catch_task_panic};
 pub(crate) use attachment::Attachment;
 pub(crate) use envelopes::ENVELOPE_LEVEL;
 use machine::MachineHost;
@@ -178,16 +178,30 @@ impl<S: StateMachine> Driver<S> {
     }
 
     /// Runs the node until it stops or fails. `first` is carried out before everything else.
-    pub(crate) async fn run(self: Box<Self>, first: Vec<MachineOp>) -> Result<(), Fatal> {
+    pub(crate) async fn run(mut self: Box<Self>, first: Vec<MachineOp>) -> Result<(), Fatal> {
         let access = self.shared.log.clone();
-        if let Some(_log) = self.run_turns(first).await? {
+        let result = catch_task_panic(self.run_turns(first)).await;
+        self.record_last_damage(result.is_err());
+        result?;
+        if let Some(_log) = self.into_log() {
             access.linger().await;
         }
         Ok(())
     }
 
-    /// After a clean shutdown of group 0, returns the log. Everything else is closed by then.
-    async fn run_turns(mut self: Box<Self>, first: Vec<MachineOp>) -> Result<Option<DiskThread>, Fatal> {
+    /// Closes everything but the log of group 0.
+    #[expect(
+        clippy::boxed_local,
+        reason = "unboxed, it would enlarge the task of every replica"
+    )]
+    fn into_log(self: Box<Self>) -> Option<DiskThread> {
+        match self.attachment {
+            Attachment::Root(root) => Some(root.log),
+            Attachment::Hosted(_) => None,
+        }
+    }
+
+    async fn run_turns(&mut self, first: Vec<MachineOp>) -> Result<(), Fatal> {
         self.node.set_log_retention(self.machine.retention());
         for op in first {
             self.machine.carry_out(op, &mut self.replies);
@@ -195,9 +209,8 @@ impl<S: StateMachine> Driver<S> {
         // The first event starts the node's clock.
         self.node.step(self.now(), Event::Wake);
         loop {
-            let now = self.turn().inspect_err(|_| self.publish_divergence())?;
+            let now = self.turn()?;
             if let Err(fatal) = self.check_agreement(now).and_then(|()| self.check_history()) {
-                self.publish_divergence();
                 // The others must still get this member's hash or history.
                 self.close_connections().await;
                 return Err(fatal);
@@ -207,10 +220,7 @@ impl<S: StateMachine> Driver<S> {
                 return Err(Fatal::Removed);
             }
             if matches!(self.stop, Stop::Done) {
-                return Ok(match self.attachment {
-                    Attachment::Root(root) => Some(root.log),
-                    Attachment::Hosted(_) => None,
-                });
+                return Ok(());
             }
             self.wait(now).await;
         }

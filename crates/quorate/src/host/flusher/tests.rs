@@ -197,6 +197,42 @@ fn on_a_full_disk_a_verdict_is_recorded_only_where_the_log_can_be_held() {
 }
 
 #[test]
+fn an_ending_node_saves_its_state_or_holds_its_log_and_records_its_verdict() {
+    const SEGMENT: &str = "wal-0000000000000001";
+    for (is_idle, is_full) in [(true, false), (true, true), (false, false)] {
+        for is_replica in [false, true] {
+            let (member, machine) = Member::start(is_replica);
+            member.medium.open(SEGMENT, true).unwrap();
+            member.refusals.store(if is_full { u32::MAX } else { 0 }, SeqCst);
+            let damage = Damage::new(DamageKind::Diverged, "outvoted");
+            member.carry_out(FlushOp::LastDamage(damage, is_idle.then_some(machine)));
+            assert!(member.has_verdict());
+            let is_saved = member.files_with_state().contains(&"checkpoint".to_owned());
+            assert_eq!(is_saved, is_idle && !is_full);
+            let is_held = member.medium.files().contains_key(&format!("{SEGMENT}.spare"));
+            assert_eq!(is_held, !is_saved && !is_replica);
+        }
+    }
+}
+
+#[test]
+fn an_ending_node_records_its_verdict_even_if_its_machine_panics() {
+    let (member, _) = Member::start(true);
+    let is_open = Arc::new(AtomicBool::new(false));
+    let is_armed = is_open.clone();
+    let panics = hooked(MemDisk::default(), move |_, _| {
+        assert!(!is_armed.load(SeqCst), "injected");
+        Ok(())
+    });
+    let mut machine = Checkpointed::open(panics, Last(Vec::new())).unwrap();
+    is_open.store(true, SeqCst);
+    machine.apply(LogId::new(1, 1), &"unsaved".into());
+    let damage = Damage::new(DamageKind::Diverged, "outvoted");
+    member.carry_out(FlushOp::LastDamage(damage, Some(Box::new(machine))));
+    assert!(member.has_verdict());
+}
+
+#[test]
 fn a_machine_takes_no_job_after_a_failed_one() {
     for is_replica in [false, true] {
         let (member, machine) = Member::start(is_replica);
