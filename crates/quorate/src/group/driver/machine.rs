@@ -285,12 +285,24 @@ impl<S: StateMachine> MachineHost<S> {
 
     /// Makes everything durable that is applied now, and then answers.
     pub(crate) fn checkpoint(&mut self, reply: Option<CheckpointReply>) {
-        (self.checkpoint_upto, self.poll_at) = (self.state.applied, 0);
+        (self.checkpoint_upto, self.poll_at) = (self.checkpoint_upto.max(self.state.applied), 0);
         self.checkpoints
             .extend(reply.map(|reply| (self.state.applied, reply)));
         if matches!(self.place, Place::Stopped(_)) {
             self.settle_checkpoints(true);
         }
+    }
+
+    /// Makes jobs urgent until this entry is durable, or the machine has nothing left to save.
+    pub(crate) fn save_through(&mut self, upto: Index) {
+        if self.state.durable < upto && matches!(self.place, Place::Here(_) | Place::Working { .. }) {
+            (self.checkpoint_upto, self.poll_at) = (self.checkpoint_upto.max(upto), 0);
+        }
+    }
+
+    /// Whether a requested checkpoint is unfinished, and the machine can still finish it.
+    pub(crate) fn is_saving(&self) -> bool {
+        self.state.durable < self.checkpoint_upto && !self.state.waits_for_room
     }
 
     /// Answers the callers whose checkpoint is durable, or all if there will be no further one.

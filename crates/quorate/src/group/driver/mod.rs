@@ -12,6 +12,7 @@ mod batching;
 mod commits;
 mod envelopes;
 mod history;
+mod install;
 mod machine;
 mod members;
 mod observer;
@@ -56,6 +57,7 @@ use crate::host::flusher::Flushed;
 use crate::host::work::{Report, catch_task_panic};
 pub(crate) use attachment::Attachment;
 pub(crate) use envelopes::ENVELOPE_LEVEL;
+use install::PendingInstall;
 use machine::MachineHost;
 pub(crate) use machine::{DirectoryGuard, Machine, Sharing};
 use members::Members;
@@ -109,6 +111,7 @@ pub(crate) struct Driver<S: StateMachine> {
     watchdog: Watchdog,
     hashes: StateHashes,
     repairing: Repairing,
+    install: Option<PendingInstall>,
     witnessing: Witnessing,
     /// The last turn left effects for the next one.
     again: bool,
@@ -168,6 +171,7 @@ impl<S: StateMachine> Driver<S> {
             watchdog: Watchdog::new(nanos(config.election) / 2),
             hashes: StateHashes::default(),
             repairing: Repairing::default(),
+            install: None,
             witnessing: Witnessing::default(),
             again: false,
         });
@@ -246,6 +250,7 @@ impl<S: StateMachine> Driver<S> {
         let deadlines = [
             self.node.next_deadline(),
             self.stop.deadline(),
+            self.install.as_ref().map(|pending| pending.deadline),
             self.watchdog.deadline(),
             self.members.removal_deadline,
             self.machine.next_deadline(),
@@ -288,6 +293,7 @@ impl<S: StateMachine> Driver<S> {
         for done in done {
             self.take_done(now, done)?;
         }
+        self.continue_install(now);
         self.observe_overflow(now);
         let local = self.take_requests(now, requests);
         if let Some(deadline) = self.node.next_deadline().filter(|deadline| *deadline <= now) {
@@ -366,6 +372,7 @@ impl<S: StateMachine> Driver<S> {
                 self.resend_state_hash(&reported);
                 self.watchdog.answered(now, &reported);
                 events = reported;
+                self.delay_install(now, &mut events);
             }
             Done::Report(Report::Written(id)) => self.node.step(now, Event::Written(id)),
             Done::Report(Report::Envelope(host, envelope)) => self.take_envelope(now, host, envelope),
@@ -514,6 +521,7 @@ impl<S: StateMachine> Driver<S> {
             self.update_links();
         }
         self.send(now, send, &mut events);
+        self.prepare_install(&stage);
         self.attachment.submit(now, log, stage, &mut self.watchdog);
         for op in machine {
             self.machine.carry_out(op, &mut self.replies);

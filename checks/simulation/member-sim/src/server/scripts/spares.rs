@@ -3,9 +3,12 @@
 use std::path::Path;
 
 use quorate::{DirDisk, Disk};
+use tokio::time::sleep;
 
 use crate::Excuse;
+use crate::server::SETTLING;
 use crate::server::cluster::{Cluster, HOME, VOTERS, machines};
+use crate::server::reproducers::make_leader;
 use crate::server::serve::{DATA, Flags};
 use crate::world::{Erased, World};
 
@@ -45,4 +48,39 @@ fn only_two_stores_that_are_no_copies_excuse_the_deletion_of_an_undisputed_spare
         });
         run.expect_success(0);
     }
+}
+
+/// The log gives up its entries before the restore begins, so a crash would otherwise lose those that are only in memory.
+#[test]
+fn a_store_is_saved_before_a_snapshot_replaces_its_log() {
+    super::on_cluster(0, async |cluster| {
+        let (leader, lagging) = (&cluster.members[0], &cluster.members[1]);
+        make_leader(cluster, leader).await?;
+        let write = cluster.write(lagging).await?;
+        let is_saved = || {
+            let data = lagging.volume.copy(DATA).unwrap();
+            data.markers(&|name| name == "store").contains(&write)
+        };
+        // These record that the write is committed.
+        for _ in 0..3 {
+            cluster.write(lagging).await?;
+        }
+        lagging.kill();
+        for _ in 0..30 {
+            cluster.write(leader).await?;
+        }
+        for machine in [&cluster.members[2], leader] {
+            machine.stop().await;
+            machine.start();
+        }
+        sleep(SETTLING / 4).await;
+        assert!(!is_saved());
+        lagging.start();
+        let journal = &cluster.world.journal;
+        while journal.after(&lagging.label, "restoring a snapshot").is_empty() {
+            journal.logged.notified().await;
+        }
+        assert!(is_saved());
+        Ok(())
+    });
 }
