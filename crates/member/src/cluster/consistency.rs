@@ -2,6 +2,7 @@
 //! and on request. The node compares the digests and repairs the outliers ([`quorate::Handle::compare_states`]). If an
 //! outlier cannot be repaired, or no majority of independent copies exists, the CORRUPT alarm is raised.
 
+mod alarm;
 mod key_hash;
 mod leadership;
 
@@ -12,15 +13,15 @@ use quorate::{Absence, Audit, CompareError, Fatal, Verdict};
 use quorate_admin::Missing;
 use quorate_admin::repair::Comparison;
 use quorate_base::{Backoff, NodeId};
-use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, Kv};
+use quorate_kv::Kv;
 use tokio::time::Instant;
 
-use super::repair::peers;
 use super::scrub::millis;
 use crate::Cluster;
 use crate::error::Error;
-use crate::store::peer_requests::RepairQuery;
 use crate::{Lifecycle, Root, now_millis};
+use alarm::{UNCLEAR, act_on, raise_for_all, remedy, resolve_undecided, retry_alarm};
+pub(crate) use alarm::{clear_alarm, raise};
 pub(crate) use key_hash::{KeyHashes, hash};
 
 /// When members compare their keys. Each comparison reads all of them.
@@ -41,16 +42,13 @@ const MAX_CONFIRMATION_PAUSE: Duration = Duration::from_secs(600);
 /// The longest pause between two comparisons while no majority agrees.
 const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(60);
 
-/// What to do when it is not known which member is right.
-const UNCLEAR: &str = "No majority of independent copies agrees: start the remaining members, or compare the keys with a \
-                       backup and follow \"If no majority agrees\" in the manual";
-
 /// The work that comparisons have in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Hashing {
     keys: KeyHashes,
     /// Held during a comparison that a client has requested, since each one scans every member's store.
     requested: Arc<tokio::sync::Mutex<()>>,
+    alarm_has_failed: tokio::sync::Notify,
 }
 
 fn has_all_voters(cluster: &Cluster, audit: &Audit) -> bool {
@@ -76,13 +74,22 @@ async fn compare(cluster: &Cluster) -> Result<Audit, Error> {
     }
     let until = Instant::now() + cluster.member.cut_off_after();
     let is_decided = |audit: &Audit| !audit.confirmed.is_empty() || has_all_voters(cluster, audit);
+    let mut difference = None;
     let audit = loop {
-        let audit = cluster.node().compare_states().await;
-        if audit.as_ref().is_ok_and(is_decided) || Instant::now() >= until {
-            break audit.map_err(|error| match error {
-                CompareError::Unavailable(why) => Error::NotExecuted(why),
-                other => Error::Internal(other.to_string()),
-            })?;
+        match cluster.node().compare_states().await {
+            Ok(audit) if is_decided(&audit) => break audit,
+            Ok(audit) if audit.verdict != Verdict::Consistent => difference = Some(audit),
+            // A difference stands, even if the member that differed or the quorum is gone by now.
+            last if Instant::now() >= until && difference.is_none() => {
+                break last.map_err(|error| match error {
+                    CompareError::Unavailable(why) => Error::NotExecuted(why),
+                    other => Error::Internal(other.to_string()),
+                })?;
+            }
+            _ => {}
+        }
+        if let Some(audit) = difference.take_if(|_| Instant::now() >= until) {
+            break audit;
         }
         tokio::time::sleep(cluster.member.config.heartbeat).await;
     };
@@ -249,6 +256,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
         () = periodic => {}
         () = after_compactions => {}
         () = resolve_undecided(&cluster) => {}
+        () = retry_alarm(&cluster) => {}
         () = confirm_when_in_doubt(&cluster) => {}
         () = leadership::avoid_while_damaged(&cluster) => {}
         _ = status.wait_for(|now| now.stopping) => {}
@@ -268,24 +276,7 @@ async fn check(cluster: &Arc<Cluster>) -> Result<Audit, Error> {
     let audit = compare(cluster).await?;
     let history = &cluster.repairs().history;
     history.update(|saved| saved.compared = now_millis());
-    match &audit.verdict {
-        Verdict::Consistent => {}
-        Verdict::Outliers(outliers) => {
-            for &id in outliers {
-                let is_repaired = if id == cluster.id() {
-                    cluster.can_repair_store()
-                } else {
-                    peers::ask(cluster, id, RepairQuery::Diverged).await
-                };
-                if !is_repaired {
-                    let remedy = remedy(cluster, id);
-                    let remedy = format!("{remedy}. The alarm is cleared when the member is removed");
-                    raise(cluster, id, &remedy).await;
-                }
-            }
-        }
-        _ => drop(raise_for_all(cluster).await),
-    }
+    act_on(cluster, &audit).await;
     Ok(audit)
 }
 
@@ -323,111 +314,6 @@ impl Cluster {
         comparison.missing.sort_by(|a, b| a.member.cmp(&b.member));
         Ok(comparison)
     }
-}
-
-/// As in etcd, an alarm for this member means the whole cluster.
-const ALL: NodeId = NodeId(0);
-
-/// Raises the CORRUPT alarm because no majority agrees. Returns whether it is raised.
-async fn raise_for_all(cluster: &Cluster) -> bool {
-    let is_raised = raise(cluster, ALL, UNCLEAR).await;
-    // Even after an error, the alarm may have been committed.
-    cluster.repairs().history.update(|saved| saved.undecided = true);
-    is_raised
-}
-
-/// Compares again while an alarm that this member raised for the whole cluster is on: a voter that was down may
-/// return and decide. Clears the alarm once all voters agree. Never completes.
-async fn resolve_undecided(cluster: &Arc<Cluster>) {
-    let history = &cluster.repairs().history;
-    let mut backoff = Backoff::new(cluster.member.cut_off_after(), MAX_UNDECIDED_PAUSE);
-    loop {
-        tokio::time::sleep(backoff.advance()).await;
-        if !history.read(|saved| saved.undecided) {
-            backoff.reset();
-            continue;
-        }
-        let is_resolved = match has_alarm(cluster, ALL).await {
-            Ok(true) => {
-                let is_unanimous =
-                    |audit: Audit| audit.verdict == Verdict::Consistent && has_all_voters(cluster, &audit);
-                let agree = check(cluster).await.is_ok_and(is_unanimous);
-                agree && clear_alarm(cluster, ALL).await.is_ok()
-            }
-            Ok(false) => true,
-            Err(_) => false,
-        };
-        if is_resolved {
-            history.update(|saved| saved.undecided = false);
-        }
-    }
-}
-
-/// Whether the CORRUPT alarm is on for a member, by a linearizable read.
-async fn has_alarm(cluster: &Cluster, id: NodeId) -> Result<bool, Error> {
-    let (member, kind) = (id.0, AlarmKind::Corrupt);
-    cluster
-        .read_unchecked(false, move |kv| kv.alarms().contains(&Alarm { member, kind }))
-        .await
-}
-
-/// Clears the CORRUPT alarm for a member, if it is on.
-pub(crate) async fn clear_alarm(cluster: &Cluster, id: NodeId) -> Result<(), Error> {
-    if has_alarm(cluster, id).await? {
-        tracing::info!(
-            member = hex(id),
-            "the damage is repaired: clearing the CORRUPT alarm"
-        );
-        let alarm = Command::Alarm {
-            action: AlarmAction::Deactivate,
-            member: id.0,
-            kind: Some(AlarmKind::Corrupt),
-        };
-        cluster.gate.propose_own(&alarm).await?;
-    }
-    Ok(())
-}
-
-/// Raises the CORRUPT alarm for a member. Returns whether it is raised.
-pub(crate) async fn raise(cluster: &Cluster, id: NodeId, remedy: &str) -> bool {
-    let (member, kind) = (id.0, AlarmKind::Corrupt);
-    let raised = cluster
-        .read_unchecked(true, move |kv| kv.alarms().contains(&Alarm { member, kind }))
-        .await;
-    if raised != Ok(false) {
-        return raised.is_ok();
-    }
-    tracing::error!(
-        member = hex(id),
-        "raising the CORRUPT alarm: writes, and reads from disputed stores, are refused until `quorate alarm disarm` \
-         clears it. {remedy}"
-    );
-    let alarm = Command::Alarm {
-        action: AlarmAction::Activate,
-        member,
-        kind: Some(kind),
-    };
-    let proposed = cluster.gate.propose_own(&alarm).await;
-    proposed
-        .inspect_err(|error| tracing::warn!(%error, "cannot raise the CORRUPT alarm yet"))
-        .is_ok()
-}
-
-fn remedy(cluster: &Cluster, id: NodeId) -> String {
-    let members = cluster.member.membership();
-    let name = members.members.get(&id).map(|member| member.name.clone());
-    // The id stands in for a name that a shell or the option parser would not read as one plain word.
-    let is_plain = |name: &String| {
-        name.starts_with(|c: char| c.is_ascii_alphanumeric())
-            && name
-                .chars()
-                .all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
-    };
-    let name = name.filter(is_plain).unwrap_or_else(|| hex(id));
-    format!(
-        "Stop it and replace it with `quorate member replace {name} --name NEW --peer-urls URL`, or remove \
-         it and add it again with an empty data directory"
-    )
 }
 
 /// An id as `member list` shows it.

@@ -222,3 +222,33 @@ fn the_clone_of_the_only_voter_is_excused_with_a_proof() {
     assert!(run.excuses.remove(&Excuse::UnrefusableClone).is_some());
     run.expect_success(0);
 }
+
+#[test]
+fn a_difference_raises_the_alarm_even_if_the_quorum_is_lost_during_the_comparison() {
+    on_cluster(0, async |cluster| {
+        let [diverged, intact, absent] = &cluster.members[..] else {
+            unreachable!("there are three voters");
+        };
+        Faults::new(cluster)
+            .inject(Fault::Diverged, &vec![diverged.clone()])
+            .await?;
+        cluster.wait_until_healthy(&cluster.members, SETTLING).await?;
+        make_leader(cluster, diverged).await?;
+        absent.kill();
+        // The comparison is repeated for a while, since the third voter could decide it.
+        tokio::join!(cluster.compare(), async {
+            let is_disputed =
+                |it: std::sync::Arc<quorate_replica::Replica>| it.node().repair_status().history.is_disputed;
+            while !diverged.replica().is_some_and(is_disputed) {
+                sleep(Duration::from_millis(10)).await;
+            }
+            intact.kill();
+            sleep(SETTLING).await;
+        });
+        intact.start();
+        sleep(SETTLING / 2).await;
+        assert!(cluster.write(diverged).await.is_err(), "writes continue");
+        assert!(cluster.leader().is_some());
+        Ok(())
+    });
+}

@@ -5,11 +5,15 @@ mod disputes;
 use std::pin::pin;
 
 use quorate_base::{Damage, DamageKind};
+use quorate_kv::{AlarmAction, AlarmKind};
 use tokio::sync::watch;
 use tokio::time::sleep;
 
+use super::alarm::{ALL, leaves_dispute_open};
 use super::*;
+use crate::cluster::repair::peers;
 use crate::cluster::tests::*;
+use crate::store::peer_requests::RepairQuery;
 
 /// When the member last compared the stores.
 fn compared(cluster: &Cluster) -> u64 {
@@ -154,6 +158,80 @@ fn a_member_clears_only_its_own_alarm_for_the_cluster_and_only_when_all_voters_a
         members.propose(arm(0)).await;
         assert!(stays(&members, 4).await, "an operator has raised it");
     });
+}
+
+fn due_alarms(cluster: &Cluster) -> Vec<u64> {
+    let history = &cluster.repairs().history;
+    history.read(|saved| saved.due_alarms.iter().copied().collect())
+}
+
+#[test]
+fn an_alarm_is_due_until_its_member_is_confirmed_or_removed() {
+    simulate(async |machine| {
+        let mut members = Members::new(machine, 3).ready().await;
+        let first = members.detached(1, |_| {});
+        let history = &first.repairs().history;
+        history.update(|saved| saved.due_alarms = [0, 2, 3, 9].into());
+        members.stop(3).await;
+        check(&first).await.unwrap();
+        assert_eq!(due_alarms(&first), [0, 3]);
+        members.start(3).await;
+        run_for(5, retry_alarm(&first)).await;
+        assert!(due_alarms(&first).is_empty() && members.alarms().await.is_empty());
+    });
+}
+
+#[test]
+fn an_alarm_that_has_failed_is_raised_later_even_after_a_restart() {
+    for (voters, alarm, restarts) in [(2, 0, false), (2, 0, true), (3, 3, false), (3, 3, true)] {
+        simulate(async move |machine| {
+            let members = Members::new(machine.clone(), voters).without_repair();
+            let mut members = members.ready().await;
+            members.diverge(voters as u64).await;
+            machine.network.lose(Some(arm(alarm).encode()));
+            check(&members[2]).await.unwrap();
+            assert!(members.alarms().await.is_empty());
+            assert_eq!(due_alarms(&members[2]), [alarm]);
+            if restarts {
+                members.stop(2).await;
+                members.start(2).await;
+            }
+            machine.network.lose(None);
+            sleep(20 * SECOND).await;
+            assert_eq!(members.alarms().await, [alarm], "restarts: {restarts}");
+            assert!(due_alarms(&members[2]).is_empty());
+        });
+    }
+}
+
+#[test]
+fn a_failed_alarm_stands_in_the_absence_of_the_other_store_unless_a_majority_has_decided() {
+    for is_third_a_copy in [true, false] {
+        simulate(async move |machine| {
+            let mut members = Members::new(machine.clone(), 3).without_repair();
+            members.options.log_retention = Some((1, 1));
+            let mut members = members.ready().await;
+            if is_third_a_copy {
+                send_snapshot(&mut members).await;
+            }
+            members.stop(3).await;
+            members.diverge(2).await;
+            assert_eq!(compare(&members[1]).await.unwrap().verdict, Verdict::Undecided);
+            members.stop(2).await;
+            let first = members.detached(1, |_| {});
+            first
+                .repairs()
+                .history
+                .update(|saved| saved.due_alarms = [0].into());
+            members.start(3).await;
+            run_for(20, retry_alarm(&first)).await;
+            assert_eq!(members.alarms().await.contains(&0), is_third_a_copy);
+            let mut audit = compare(&first).await.unwrap();
+            assert_eq!(leaves_dispute_open(&first, &audit), is_third_a_copy);
+            audit.digests.remove(&NodeId(3));
+            assert!(!leaves_dispute_open(&first, &audit), "too few were compared");
+        });
+    }
 }
 
 #[test]

@@ -1,7 +1,7 @@
 //! The file `repair-history`: the latest repairs, and how far scrubs and comparisons have come, as one JSON object.
 //! It only serves reports and schedules. The member works without it, so every failure here is a warning.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
@@ -52,6 +52,8 @@ pub(crate) struct Saved {
     pub compared: Millis,
     /// This member has raised the CORRUPT alarm because no majority agreed, and has not seen it cleared.
     pub undecided: bool,
+    /// The members whose CORRUPT alarm this one has yet to raise. Zero stands for the whole cluster.
+    pub due_alarms: BTreeSet<u64>,
 }
 
 /// See the module.
