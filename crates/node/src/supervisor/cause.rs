@@ -75,6 +75,8 @@ pub enum Cause {
     },
     /// There is no leader, and each of these two members may have acknowledged writes that the other lacks.
     Forked([String; 2]),
+    /// It was bootstrapped with features that the others, who run an earlier release, have started without.
+    OutdatedPeers,
 }
 
 impl Cause {
@@ -97,7 +99,7 @@ impl Cause {
             Cause::Removed | Cause::Denied(Denial::Limit) => vec![AddAgain],
             Cause::Suspended => vec![CheckVolumes, MoveAway],
             Cause::WrongDirectory => vec![CheckVolumes, CheckSettings, MoveAway, RestoreBackup],
-            Cause::Outdated | Cause::Denied(Denial::Features) => vec![Upgrade],
+            Cause::Outdated | Cause::OutdatedPeers | Cause::Denied(Denial::Features) => vec![Upgrade],
             Cause::Unfinished => vec![MoveAway],
             Cause::Storage => vec![FreeSpace],
             Cause::Failed | Cause::Denied(Denial::Busy) => vec![],

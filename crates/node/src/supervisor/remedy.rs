@@ -16,7 +16,7 @@ pub enum Remedy {
     CheckVolumes,
     /// Correct the members' settings: the initial members and their token, or their addresses and certificates.
     CheckSettings,
-    /// Restart the member with the release that the others run.
+    /// Restart the members that run an earlier release with the one that the others run.
     Upgrade,
     /// Delete the witness's record, which belongs to another cluster.
     DeleteWitnessRecord,

@@ -82,11 +82,13 @@ impl Running {
             return Some(Cause::Outdated);
         }
         if let Some(leader) = peers().find(|view| view.leads) {
-            let is_listed = leader.config.is_member(own.member);
-            return Some(if is_listed {
-                Cause::NoLeader
-            } else {
+            return Some(if !leader.config.is_member(own.member) {
                 Cause::NotListed
+            } else if own.last == LogId::ZERO && leader.config.level < own.config.level {
+                // This member rejects the connections of a release that lacks its initial feature level.
+                Cause::OutdatedPeers
+            } else {
+                Cause::NoLeader
             });
         }
         if let Some(relation) = views()

@@ -99,10 +99,10 @@ impl Rejoin {
                 })
                 .await;
             // The status has no connection to an unlisted leader, so only the survey can show that it is gone.
-            // `NoLeader` means that it has found a leader that lists this member.
             let now = node.status();
             let is_led = |cause: &Cause| {
-                reaches_leader(node, &now) && (!has_unlisted_leader(&now) || *cause == Cause::NoLeader)
+                let has_found_its_leader = matches!(cause, Cause::NoLeader | Cause::OutdatedPeers);
+                reaches_leader(node, &now) && (!has_unlisted_leader(&now) || has_found_its_leader)
             };
             match own.diagnose(&survey.replies).filter(|cause| !is_led(cause)) {
                 Some(Cause::Superseded) if self.is_automatic() => return,

@@ -83,6 +83,7 @@ pub(super) fn describe(cause: Cause, members: &BTreeMap<NodeId, Member>) -> Faul
         Cause::Suspended => "this member serves nothing while another cluster with its cluster ID lists it",
         Cause::NotListed => "the cluster's leader does not list this member's ID",
         Cause::Outdated => "the cluster uses features that this release does not support",
+        Cause::OutdatedPeers => "the other members have bootstrapped the cluster with an earlier release",
         Cause::Contradicted | Cause::OtherHistory(Relation::Forked) => {
             "this member's data has committed entries that contradict the cluster's, so it may be the only copy of \
              acknowledged writes and is not replaced"
@@ -167,6 +168,7 @@ impl Wording {
             (CheckSettings, Cause::Unconfirmed(_)) => "Check that no two members have the same name".into(),
             (CheckSettings, _) => "If the cluster is new, check that all initial members have the same member list and \
                                    cluster token, and that none is set to join an existing cluster".into(),
+            (Upgrade, Cause::OutdatedPeers) => "Upgrade them to this member's release".into(),
             (Upgrade, _) => "Upgrade this member to the release that the others run".into(),
             (Rejoin, Cause::Unreachable) => format!("With {rejoin}, it waits for them"),
             (Rejoin, _) => format!(

@@ -42,6 +42,12 @@ impl<'a> Cluster<'a> {
             // A service manager does this too.
             own.push(Start);
             named.extend(own.into_iter().map(|remedy| (remedy, machine.clone())));
+            if machine
+                .advice()
+                .is_some_and(|it| it.cause == Cause::OutdatedPeers)
+            {
+                named.extend(self.members.iter().map(|other| (Upgrade, other.clone())));
+            }
             let has_old_leader = self.has_old_leader(machine);
             for (remedy, name) in doctor::advice(machine).await {
                 // The other remedies must also work under a leader that is not upgraded yet.

@@ -87,3 +87,31 @@ fn a_joining_member_that_has_only_heard_its_leader_reports_that_the_voters_have_
     });
     run.expect_success(0);
 }
+
+/// It rejects their connections, since it has bootstrapped with features that they lack.
+#[test]
+fn a_founder_reports_that_the_others_have_bootstrapped_on_an_earlier_release() {
+    let run = World::run(0, async |world| {
+        let flags = Flags {
+            auto_rejoin: true,
+            features: PREVIOUS_LEVEL,
+            ..Flags::default()
+        };
+        let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &flags));
+        let upgraded = &cluster.members[0];
+        upgraded.flags.borrow_mut().features = crate::server::CURRENT_LEVEL;
+        cluster.members.iter().for_each(|machine| machine.start());
+        while !cluster.members.iter().all(|it| it.replica().is_some()) {
+            tokio::time::sleep(std::time::Duration::from_millis(10)).await;
+        }
+        cluster.partition(std::slice::from_ref(upgraded));
+        tokio::time::sleep(SETTLING).await;
+        cluster.partition(&[]);
+        tokio::time::sleep(SETTLING).await;
+        assert!(cluster.leader().is_some());
+        let remedies = crate::server::heal(&cluster).await?;
+        assert_eq!(remedies, [quorate::Remedy::Upgrade]);
+        Ok(())
+    });
+    run.expect_success(0);
+}
