@@ -46,9 +46,9 @@ impl Listener {
     /// Whether another process runs as this member at its registered address. A clone's greeting looks like that of a
     /// restart, and accepting it would make the original an outdated copy.
     pub(super) async fn is_clone(&self, hello: &Hello) -> bool {
-        // A copy of a directory has been started before.
-        let is_restart = hello.boot > 1 && self.known_peers.is_new_start(hello);
-        if !is_restart {
+        // A directory that can have been copied was started before, or got its log from a recovery or a restore.
+        let has_data = hello.boot > 1 || hello.info.last.0 > 0;
+        if !(has_data && self.known_peers.is_new_start(hello)) {
             return false;
         }
         let is_original = |view: &View| {

@@ -1,11 +1,15 @@
 //! Copies of a data directory that the peers' records do not reveal.
 
+use std::path::Path;
 use std::time::Duration;
 
+use quorate::recover::Recovery;
+use quorate_replica::recover::recover_with;
 use tokio::time::sleep;
 
 use crate::server::cluster::{AWAY, HOME, VOTERS};
 use crate::server::faults::Faults;
+use crate::server::machine::Machine;
 use crate::server::reproducers::{make_leader, on_members};
 use crate::server::serve::DATA;
 use crate::server::{Fault, SETTLING};
@@ -60,4 +64,42 @@ fn a_member_without_a_log_refuses_the_leaders_clone() {
             .await?;
         cluster.wait_until_healthy(&cluster.members, SETTLING).await
     });
+}
+
+/// A recovery resets the boot count, so both copies greet with their first start.
+#[test]
+fn a_joining_member_refuses_the_clone_of_a_recovered_directory() {
+    let run = on_members(0, VOTERS, async |cluster| {
+        let (source, joining) = (&cluster.members[0], &cluster.members[1]);
+        let former = source.replica().unwrap().node().status().cluster;
+        cluster.members.iter().for_each(|machine| machine.kill());
+        source
+            .offline(|| recover_with(Path::new(DATA), Recovery::of(former).keep_members(true)))
+            .map_err(|error| error.to_string())?;
+        let mut flags = source.flags.borrow().clone();
+        flags.members.insert(source.name(), "127.0.1.1:2380".into());
+        let clone = Machine::new(cluster.world, "clone".into(), HOME, flags);
+        clone.replace_data(source.volume.copy(DATA));
+        source.start();
+        sleep(Duration::from_secs(3)).await;
+        joining.replace_data(None);
+        joining.start();
+        while joining.replica().is_none() {
+            sleep(Duration::from_millis(1)).await;
+        }
+        // The source cannot connect and backs off, so that its clone comes first.
+        cluster.world.network.route(HOME, &joining.address, AWAY);
+        joining.disconnect();
+        sleep(Duration::from_secs(3)).await;
+        assert_eq!(joining.replica().unwrap().node().status().last_log.index.0, 0);
+        cluster.world.network.route(HOME, &joining.address, HOME);
+        clone.start();
+        sleep(SETTLING).await;
+        assert!(
+            joining.replica().unwrap().node().status().applied.0 > 0,
+            "it is stuck"
+        );
+        Ok(())
+    });
+    run.expect_success(0);
 }
