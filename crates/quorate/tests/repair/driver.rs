@@ -145,6 +145,7 @@ async fn a_verdict_outlasts_a_panic_of_the_driver_during_a_restore() {
     drop(hold);
     let (_, running) = cluster.members.remove(&3).unwrap();
     assert!(matches!(fate(running).await, Fatal::Panic(_)));
+    assert!(cluster.file(3, "repairs").exists(), "the verdict is not recorded");
     cluster.start_member(3).await.unwrap();
     assert_eq!(cluster.repaired(3, 1).await.damage.kind(), DamageKind::Diverged);
     cluster.finish().await;
