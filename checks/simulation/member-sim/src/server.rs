@@ -182,15 +182,27 @@ async fn strike<'a>(cluster: &Cluster<'a>, faults: &Faults<'a, '_>, case: Case) 
 
 /// Lets the operator work until the cluster is healthy.
 async fn heal(cluster: &Cluster<'_>) -> Result<Vec<Remedy>, String> {
-    let (mut remedies, mut tried) = (Vec::new(), Vec::new());
+    let (mut remedies, mut tried, mut repeats) = (Vec::new(), Vec::new(), 0);
     cluster.is_comparison_due.set(true);
     let outcome = loop {
         let mut health = cluster.wait_until_healthy(&cluster.members, SETTLING).await;
         cluster.scrub().await;
         health = health.and(cluster.wait_until_healthy(&cluster.members, SETTLING / 2).await);
+        let judged = cluster.world.journal.now();
         cluster.check().await?;
         let Err(problem) = health else {
-            return cluster.check_end(true).await.map(|()| remedies);
+            match cluster.check_end(true).await {
+                // A full disk has ended the health since. The last checks are repeated once it is back.
+                Err(error)
+                    if error == checks::NO_READ
+                        && cluster.has_withdrawn_since(judged)
+                        && repeats < MAX_REMEDIES =>
+                {
+                    repeats += 1;
+                    continue;
+                }
+                checked => return checked.map(|()| remedies),
+            }
         };
         if remedies.len() == MAX_REMEDIES {
             break Err(format!("{problem}, even after {remedies:x?}"));

@@ -22,6 +22,7 @@ use super::machine::Machine;
 use super::serve::DATA;
 use crate::Excuse;
 use crate::marker::{self, Markers};
+use crate::world::Erased;
 
 /// Files that only carry a copy from another member, and may be abandoned.
 const IN_TRANSIT: [&str; 4] = [
@@ -32,6 +33,8 @@ const IN_TRANSIT: [&str; 4] = [
 ];
 /// The states that the linearizability search may try.
 const SEARCH_LIMIT: usize = 100_000;
+
+pub const NO_READ: &str = "a healthy member serves no read";
 
 fn is_wrong(value: &[u8]) -> bool {
     value.starts_with(WRONG.as_bytes())
@@ -132,22 +135,54 @@ impl Cluster<'_> {
                     self.world.excuse(excuse, proof);
                 }
             }
-            let file = erased.file;
-            if lost.is_empty() || IN_TRANSIT.contains(&&*file) {
+            let file = &erased.file;
+            if lost.is_empty() || IN_TRANSIT.contains(&file.as_str()) {
                 continue;
             }
             let removal = format!(
-                "{} has removed its last copy of the writes {lost:?}, in `{file}`",
-                machine.label
+                "{} has removed its last copy of the writes {lost:?}, in `{file}` at {:.3?}",
+                machine.label, erased.at
             );
-            let trusts_its_store =
-                machine.was_falsified.get() && lost.is_subset(&self.ledger.falsified.borrow());
-            if !(trusts_its_store && files::is_segment(&file)) {
-                return Err(removal);
+            match self.why_truncated(machine, &erased, &lost) {
+                Some(excuse) => self.world.excuse(excuse, removal),
+                None => return Err(removal),
             }
-            self.world.excuse(Excuse::LogTruncated, removal);
         }
         Ok(())
+    }
+
+    /// Why a member could drop a log segment, although its store lacks these writes.
+    fn why_truncated(&self, machine: &Machine<'_>, erased: &Erased, lost: &Markers) -> Option<Excuse> {
+        if !files::is_segment(&erased.file) {
+            return None;
+        }
+        if machine.was_falsified.get() && lost.is_subset(&self.ledger.falsified.borrow()) {
+            return Some(Excuse::LogTruncated);
+        }
+        if machine.had_just_lost_store(erased.at) {
+            return Some(Excuse::DeletedFiles);
+        }
+        let blocked = "cannot rebuild its state yet: its disk is full";
+        let is_waiting = |since: Duration| {
+            let rebuilt = machine.volume.named_after("store", since);
+            (since..rebuilt.unwrap_or(Duration::MAX)).contains(&erased.at)
+        };
+        let waits_for_space = self
+            .world
+            .journal
+            .times(&machine.label, blocked)
+            .into_iter()
+            .any(is_waiting);
+        let is_damaged = self.corrupted.borrow().contains(&machine.label);
+        let needs_space = waits_for_space && erased.was_disk_filled;
+        (is_damaged && needs_space && lost.is_subset(&self.markers())).then_some(Excuse::TrimmedLog)
+    }
+
+    /// Whether a member whose disk a fault has filled has begun to refuse clients since then.
+    pub fn has_withdrawn_since(&self, since: Duration) -> bool {
+        let refusal = "refusing clients until this member has disk space";
+        let mut filled = self.members.iter().filter(|it| it.volume.is_filled());
+        filled.any(|it| self.world.journal.times(&it.label, refusal).last() >= Some(&since))
     }
 
     /// Reads from each member that responds, and then again. No answer may lack what an earlier one had.
@@ -332,7 +367,7 @@ impl Cluster<'_> {
         let (mut present, mut rows) = (self.idle_markers(), Rows::new());
         let read = async |machine: &Machine<'_>, kind| {
             let rows = ledger.read(machine, kind).await;
-            rows.ok_or("a healthy member serves no read")
+            rows.ok_or(NO_READ)
         };
         if is_healthy {
             rows = read(&self.members[0], Read::Linearizable).await?;
@@ -340,6 +375,7 @@ impl Cluster<'_> {
         let is_falsified = |number: &u32| rows.get(number).is_some_and(|value| is_wrong(value));
         let mut in_reported_spares = Markers::new();
         let mut was_disputed = !ledger.forgeries.borrow().differed.is_empty();
+        let mut were_intact_outdated = true;
         for machine in self.all_machines() {
             self.check_removals(&machine)?;
             let is_member = self.members.iter().any(|member| Rc::ptr_eq(member, &machine));
@@ -377,9 +413,12 @@ impl Cluster<'_> {
                 continue;
             };
             present.extend(data.markers(&is_kept));
-            in_reported_spares.extend(data.markers(&|name| {
-                has_kept_spare && is_reported(name) && is_store(name) && self.was_behind_log(&machine, name)
-            }));
+            let outdated = data
+                .markers(&|name| is_reported(name) && is_store(name) && self.was_behind_log(&machine, name));
+            were_intact_outdated &= self.corrupted.borrow().contains(&machine.label) || !outdated.is_empty();
+            if has_kept_spare {
+                in_reported_spares.extend(outdated);
+            }
             // By repair rule 13, only an undisputed store is kept without a report, in case its replacement is wrong.
             if !ledger.forgeries.borrow().differed.contains(&machine.label) {
                 let names = machine.volume.list(DATA);
@@ -413,7 +452,13 @@ impl Cluster<'_> {
             Markers::new()
         };
         if !missing.is_empty() {
-            let is_reported = !was_disputed && missing.is_subset(&in_reported_spares);
+            // An alarm keeps the intact stores from falling behind, but it needs a quorum.
+            let has_failed = |it: &Rc<Machine>| {
+                let failure = "cannot raise the CORRUPT alarm yet";
+                !self.world.journal.after(&it.label, failure).is_empty()
+            };
+            let was_too_late = were_intact_outdated && self.members.iter().any(has_failed);
+            let is_reported = (!was_disputed || was_too_late) && missing.is_subset(&in_reported_spares);
             let outdated =
                 is_reported.then(|| format!("only outdated stores had {missing:?}, and they are reported"));
             if let Some(proof) = self.why_not_outvoted(was_disputed).or(outdated)
@@ -487,6 +532,65 @@ mod tests {
             [5, 15, 25, 35].map(explains_stale_read),
             [false, true, true, false]
         );
+    }
+
+    #[test]
+    fn a_deleted_store_excuses_a_truncation_only_briefly_and_in_the_same_process() {
+        for (file, delay, restarts, expected) in [
+            ("wal-0000000000000001", 1, false, Some(Excuse::DeletedFiles)),
+            ("wal-0000000000000001", 3, false, None),
+            ("wal-0000000000000001", 1, true, None),
+            ("store.spare", 1, false, None),
+        ] {
+            let run = World::run(0, async |world| {
+                let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
+                let machine = &cluster.members[0];
+                machine.start();
+                machine.delete_store();
+                if restarts {
+                    machine.kill();
+                    machine.start();
+                }
+                let erased = Erased {
+                    file: file.into(),
+                    at: world.journal.now() + Duration::from_secs(delay),
+                    ..Erased::default()
+                };
+                Ok(cluster.why_truncated(machine, &erased, &[0].into()))
+            });
+            assert_eq!(run.result, Ok(expected), "{file}, {delay}, {restarts}");
+        }
+    }
+
+    #[test]
+    fn a_trimmed_log_is_excused_only_while_a_repair_waits_on_a_filled_disk() {
+        for lacks in ["nothing", "damage", "wait", "filled disk", "other copy"] {
+            let run = World::run(0, async |world| {
+                let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
+                cluster.members.iter().for_each(|machine| machine.start());
+                cluster
+                    .wait_until_healthy(&cluster.members, super::super::SETTLING)
+                    .await?;
+                let machine = &cluster.members[0];
+                let write = cluster.write(machine).await? + u32::from(lacks == "other copy");
+                if lacks != "damage" {
+                    cluster.corrupted.borrow_mut().insert(machine.label.clone());
+                }
+                if lacks != "wait" {
+                    let blocked = "cannot rebuild its state yet: its disk is full";
+                    world.journal.log(&machine.label, blocked);
+                }
+                let erased = Erased {
+                    file: "wal-0000000000000001".into(),
+                    at: world.journal.now() + Duration::from_millis(1),
+                    was_disk_filled: lacks != "filled disk",
+                    ..Erased::default()
+                };
+                Ok(cluster.why_truncated(machine, &erased, &[write].into()))
+            });
+            let expected = (lacks == "nothing").then_some(Excuse::TrimmedLog);
+            assert_eq!(run.result, Ok(expected), "lacks {lacks}");
+        }
     }
 
     #[test]

@@ -281,9 +281,7 @@ impl<'a, 'b> Faults<'a, 'b> {
             Fault::CorruptStore if !machine.volume.list(DATA).contains(&"store".into()) => {
                 return Err(io::ErrorKind::NotFound.into());
             }
-            Fault::CorruptStore if is_rare => {
-                drop(machine.volume.replace(Path::new(DATA).join("store"), None))
-            }
+            Fault::CorruptStore if is_rare => machine.delete_store(),
             Fault::CorruptStore => machine.volume.corrupt(Path::new(DATA).join("store"), bits),
             Fault::CorruptLog => {
                 let is_hit = |name: &String| {

@@ -1,6 +1,7 @@
 //! A machine that runs one member: its disk, its flags, and its current process.
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,6 +11,9 @@ use tokio::time::timeout;
 
 use super::serve::{DATA, Flags, Identity, Shared, serve};
 use crate::world::{Port, Process, Site, Tree, Volume, World, lock};
+
+/// How long a process may take to notice that its open files were deleted.
+const UNNOTICED: Duration = Duration::from_secs(2);
 
 /// A clean shutdown that takes longer is ended by a kill.
 const SHUTDOWN: Duration = Duration::from_secs(5);
@@ -41,6 +45,8 @@ pub struct Machine<'a> {
     /// The ID under which its present directory must never start again, by repair rule 1.
     forbidden: Cell<Option<Identity>>,
     replaced_at: Cell<Duration>,
+    /// When a process may have had a deleted store open without noticing.
+    without_store: RefCell<Range<Duration>>,
 }
 
 #[derive(Clone)]
@@ -69,6 +75,7 @@ impl<'a> Machine<'a> {
             current: RefCell::default(),
             forbidden: Cell::default(),
             replaced_at: Cell::default(),
+            without_store: RefCell::default(),
         }
     }
 
@@ -110,6 +117,8 @@ impl<'a> Machine<'a> {
             return;
         }
         self.kill();
+        let now = self.world.journal.now();
+        self.without_store.replace_with(|it| it.start..it.end.min(now));
         let process = Process::start(self.world, &self.label, &self.volume);
         let port = self
             .world
@@ -208,7 +217,21 @@ impl<'a> Machine<'a> {
 
     /// Whether its directory was replaced so recently that its process may not have noticed.
     pub fn has_just_lost_files(&self) -> bool {
-        self.world.journal.now() < self.replaced_at.get() + Duration::from_secs(2)
+        self.world.journal.now() < self.replaced_at.get() + UNNOTICED
+    }
+
+    /// Deletes the file `store`.
+    pub fn delete_store(&self) {
+        self.volume.replace(format!("{DATA}/store"), None);
+        if self.is_running() {
+            let now = self.world.journal.now();
+            self.without_store.replace(now..now + UNNOTICED);
+        }
+    }
+
+    /// Whether its store had been deleted so recently at this time that its process may not have noticed.
+    pub fn had_just_lost_store(&self, at: Duration) -> bool {
+        self.without_store.borrow().contains(&at)
     }
 
     /// Runs a program of the operator's on this machine.

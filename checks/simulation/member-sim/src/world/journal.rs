@@ -62,6 +62,20 @@ impl Journal {
             .collect()
     }
 
+    /// When this source has logged these words, in whole milliseconds.
+    pub fn times(&self, source: &str, words: &str) -> Vec<Duration> {
+        let lines = lock(&self.lines);
+        let times = lines
+            .iter()
+            .filter(|line| line.contains(words))
+            .filter_map(|line| {
+                let mut fields = line.split_whitespace();
+                let millis = fields.next()?.replace('.', "").parse().ok()?;
+                (fields.next() == Some(source)).then(|| Duration::from_millis(millis))
+            });
+        times.collect()
+    }
+
     pub(super) fn take(&self) -> (u64, Vec<String>) {
         (*lock(&self.hash), std::mem::take(&mut lock(&self.lines)))
     }

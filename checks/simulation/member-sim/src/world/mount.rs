@@ -88,6 +88,7 @@ impl Mount {
                 last_copies: &markers - &left.unwrap_or_default(),
                 markers,
                 was_replaced: new.is_some(),
+                was_disk_filled: medium.is_filled(),
             };
             medium.erased.push(erased);
         }
