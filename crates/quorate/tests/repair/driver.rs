@@ -141,7 +141,7 @@ async fn a_verdict_outlasts_a_panic_of_the_driver_during_a_restore() {
     let hold = hold_up_a_restore(&mut cluster, false).await;
     let node = cluster.node(3);
     node.report_damage(Damage::new(DamageKind::Diverged, "wrong sum"));
-    panic_in_driver(&node).await;
+    panic_in_driver(node).await;
     drop(hold);
     let (_, running) = cluster.members.remove(&3).unwrap();
     assert!(matches!(fate(running).await, Fatal::Panic(_)));

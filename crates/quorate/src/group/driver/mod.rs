@@ -193,11 +193,7 @@ impl<S: StateMachine> Driver<S> {
         Ok(())
     }
 
-    /// Closes everything but the log of group 0.
-    #[expect(
-        clippy::boxed_local,
-        reason = "unboxed, it would enlarge the task of every replica"
-    )]
+    /// Closes everything but the log of group 0. Unboxed, the driver would enlarge the task of every replica.
     fn into_log(self: Box<Self>) -> Option<DiskThread> {
         match self.attachment {
             Attachment::Root(root) => Some(root.log),
