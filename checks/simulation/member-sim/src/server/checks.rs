@@ -153,11 +153,13 @@ impl Cluster<'_> {
 
     /// Why a member could drop a log segment, although its store lacks these writes.
     fn why_truncated(&self, machine: &Machine<'_>, erased: &Erased, lost: &Markers) -> Option<Excuse> {
-        if !files::is_segment(&erased.file) {
-            return None;
-        }
-        if machine.was_falsified.get() && lost.is_subset(&self.ledger.falsified.borrow()) {
+        let is_segment = files::is_segment(&erased.file);
+        let trusts_its_store = machine.was_falsified.get() && lost.is_subset(&self.ledger.falsified.borrow());
+        if trusts_its_store && (is_segment || files::is_held_segment(&erased.file, files::SPARE_SEGMENT)) {
             return Some(Excuse::LogTruncated);
+        }
+        if !is_segment {
+            return None;
         }
         if machine.had_just_lost_store(erased.at) {
             return Some(Excuse::DeletedFiles);
