@@ -111,6 +111,7 @@ impl Sites {
     /// The clock stops only at the nodes' deadlines and at the store's replies.
     pub fn pass(&mut self, ms: u64) {
         let end = self.cluster.now + ms * MS;
+        let mut turns_without_time = 0;
         self.settle();
         while self.cluster.now < end {
             let deadlines = self
@@ -120,10 +121,15 @@ impl Sites {
             let now = deadlines
                 .chain(self.in_flight.iter().map(|it| it.0))
                 .fold(end, Nanos::min);
-            // The report of a stalled disk may be overdue as soon as its node stops leading.
-            let has_stall = self.cluster.hosts.values().any(|host| host.disk_stalled);
-            let now = now.max(self.cluster.now + Nanos::from(has_stall));
-            assert!(now > self.cluster.now, "the driver would spin");
+            // A deadline can be due at once: the retry of a command that an earlier leader lost, or the report
+            // of a stalled disk. Waking the node must clear it.
+            let now = now.max(self.cluster.now);
+            turns_without_time = if now == self.cluster.now {
+                turns_without_time + 1
+            } else {
+                0
+            };
+            assert!(turns_without_time <= 3, "the driver would spin");
             self.cluster.now = now;
             // The highest ID wins a race, so member 1 writes last.
             self.in_flight.sort_by_key(|it| it.1);
