@@ -106,8 +106,8 @@ pub enum Refusal {
     /// The listener does not know the membership itself yet.
     #[error("this node has not joined the cluster yet: try another member")]
     NotJoined,
-    /// The listener could not record what it has seen of the dialler.
-    #[error("this node cannot record the peer's identity at the moment")]
+    /// The listener could not verify or record what it has seen of the dialler.
+    #[error("this node cannot verify or record the peer's identity at the moment")]
     NotRecorded,
     /// The dialler was removed from the cluster.
     #[error(

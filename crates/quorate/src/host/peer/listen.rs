@@ -356,14 +356,13 @@ impl Listener {
         }
         // While this member tries to reach a clone's original, another may succeed and stop the clone. A record of
         // the clone's start would then evict the original, although the clone has never taken part.
-        let is_clone = tokio::select! {
+        let probed = tokio::select! {
             biased;
-            is_clone = self.is_clone(hello) => is_clone,
+            probed = self.refuse_clone(hello) => probed,
             read = stream.read_u8() => return read.and(Ok(Err(Refusal::NotAPeer))),
         };
-        if is_clone {
-            let (id, boot) = (hello.from, hello.boot);
-            return Ok(Err(Refusal::Duplicate { id, boot }));
+        if probed.is_err() {
+            return Ok(probed);
         }
         let (peer, features) = (hello.from, hello.features);
         let admitted = self.known_peers.admit(peer, hello).await;

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_env::JoinSet;
-use quorate_node::handshake::{Hello, Stranger};
+use quorate_node::handshake::{Hello, Refusal, Stranger};
 use quorate_node::history::{HISTORY_LEVEL, History};
 use quorate_node::rejoin::{Question, Reply, View};
 use quorate_node::repair::RepairEvent;
@@ -16,6 +16,8 @@ use crate::host::work::Report;
 
 /// A member that has moved waits this long if nothing answers at its former address.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// The same for a probe that must be answered. It leaves time for the rest of the handshake.
+const REQUIRED_PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Listener {
     /// Compares a dialler's history with this member's. What a dialler shows reaches the node only if it `is_trusted`.
@@ -43,13 +45,13 @@ impl Listener {
         stranger
     }
 
-    /// Whether another process runs as this member at its registered address. A clone's greeting looks like that of a
-    /// restart, and accepting it would make the original an outdated copy.
-    pub(super) async fn is_clone(&self, hello: &Hello) -> bool {
+    /// Refuses a dialler if another process runs as that member at its registered address. A clone's greeting looks like
+    /// that of a restart, and accepting it would make the original an outdated copy.
+    pub(super) async fn refuse_clone(&self, hello: &Hello) -> Result<(), Refusal> {
         // A directory that can have been copied was started before, or got its log from a recovery or a restore.
         let has_data = hello.boot > 1 || hello.info.last.0 > 0;
         if !(has_data && self.known_peers.is_new_start(hello)) {
-            return false;
+            return Ok(());
         }
         let is_original = |view: &View| {
             let is_other_process = match view.nonce {
@@ -67,14 +69,33 @@ impl Listener {
         }
         let first_reply = async {
             while let Some(probed) = probes.join_next().await {
-                match probed {
-                    Ok(Ok(Reply::Member(view))) if is_original(&view) => return true,
-                    Ok(Ok(Reply::Member(view))) if view.nonce.as_ref() == hello.info.nonces.last() => break,
-                    _ => {}
+                let Ok(Ok(Reply::Member(view))) = probed else {
+                    continue;
+                };
+                if is_original(&view) {
+                    let (id, boot) = (hello.from, hello.boot);
+                    return Some(Err(Refusal::Duplicate { id, boot }));
+                }
+                if view.nonce.as_ref() == hello.info.nonces.last() {
+                    return Some(Ok(()));
                 }
             }
-            false
+            None
         };
-        timeout(PROBE_TIMEOUT, first_reply).await.unwrap_or(false)
+        // Silence usually means that the member has moved, but not while this node is connected to it. A joining node
+        // loses nothing by waiting, and could never join if it recorded a clone of the leader.
+        let must_answer = self.links.config().voters.is_empty()
+            && self.links.is_connected(hello.from)
+            && hello.features >= HISTORY_LEVEL;
+        let (limit, unanswered) = if must_answer {
+            (REQUIRED_PROBE_TIMEOUT, Err(Refusal::NotRecorded))
+        } else {
+            (PROBE_TIMEOUT, Ok(()))
+        };
+        timeout(limit, first_reply)
+            .await
+            .ok()
+            .flatten()
+            .unwrap_or(unanswered)
     }
 }

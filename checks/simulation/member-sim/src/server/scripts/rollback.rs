@@ -69,6 +69,15 @@ fn a_member_without_a_log_refuses_the_leaders_clone() {
 /// A recovery resets the boot count, so both copies greet with their first start.
 #[test]
 fn a_joining_member_refuses_the_clone_of_a_recovered_directory() {
+    join_beside_a_clone(false);
+}
+
+#[test]
+fn a_joining_member_records_no_clone_while_the_connected_original_does_not_answer() {
+    join_beside_a_clone(true);
+}
+
+fn join_beside_a_clone(fails_probe: bool) {
     let run = on_members(0, VOTERS, async |cluster| {
         let (source, joining) = (&cluster.members[0], &cluster.members[1]);
         let former = source.replica().unwrap().node().status().cluster;
@@ -94,6 +103,12 @@ fn a_joining_member_refuses_the_clone_of_a_recovered_directory() {
         assert_eq!(joining.replica().unwrap().node().status().last_log.index.0, 0);
         cluster.world.network.route(HOME, &joining.address, HOME);
         clone.start();
+        if fails_probe {
+            cluster.world.network.route(HOME, &source.address, AWAY);
+            sleep(Duration::from_secs(5)).await;
+            assert!(cluster.world.journal.mentions("cannot verify or record"));
+            cluster.world.network.route(HOME, &source.address, HOME);
+        }
         sleep(SETTLING).await;
         assert!(
             joining.replica().unwrap().node().status().applied.0 > 0,
