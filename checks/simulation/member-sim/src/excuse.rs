@@ -12,8 +12,6 @@ pub enum Excuse {
     NotOutvoted,
     /// A member whose store was falsified drops the log segment with the right value.
     LogTruncated,
-    /// A member whose repair waits for disk space drops committed entries that its damaged store lacks.
-    TrimmedLog,
     /// A member deletes its spare with the right value, because two stores that were each falsified confirm the new one.
     FalselyConfirmed,
     /// A write went only to files that a fault had just deleted.
@@ -42,7 +40,6 @@ impl Excuse {
             Excuse::NotOutvoted | Excuse::LogTruncated | Excuse::DeletedFiles => 10,
             Excuse::UnrefusableClone | Excuse::InterruptedRecovery | Excuse::LatentFault => 3,
             Excuse::JoinedTwin
-            | Excuse::TrimmedLog
             | Excuse::RivalRecoveries
             | Excuse::RolledBackHalf
             | Excuse::FalselyConfirmed => 1,

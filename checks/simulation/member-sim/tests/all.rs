@@ -175,6 +175,11 @@ mod servers {
     }
 
     #[test]
+    fn a_repair_that_waits_on_a_full_disk_keeps_its_log() {
+        check_selected("tiny", [3283, 4768, 7399, 12664], &[]);
+    }
+
+    #[test]
     fn the_alarm_ends_for_a_disk_that_was_full_only_during_a_repair() {
         check_selected("servers", [7960], &[]);
     }

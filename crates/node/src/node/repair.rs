@@ -14,7 +14,8 @@ use crate::repair::detector::Finding;
 use crate::repair::source::Offers;
 use crate::repair::target::{Target, announce};
 use crate::repair::{
-    Context, RepairEvent, RepairMessage, RepairOp, RepairProgress, RepairSetup, Report, Sources, other_voters,
+    Context, RepairEvent, RepairMessage, RepairObstacle, RepairOp, RepairProgress, RepairSetup, Report,
+    Sources, other_voters,
 };
 use crate::snapshot::incoming::Identity;
 
@@ -42,11 +43,8 @@ pub(super) struct Repairs {
     pub ops: Vec<RepairOp>,
     /// One of many groups does not learn its peers' feature levels. An older peer skips a report that it does not know.
     pub is_hosted: bool,
-    /// The log is being compacted although the state machine is stopped, and when that may happen next.
+    /// The log is being compacted although the state machine is stopped.
     pub is_trimming: bool,
-    next_trim: Nanos,
-    /// What was committed when that was last considered.
-    committed: Index,
     // The rest follows from the fields above. It is cached, since every step asks for it.
     pub is_repairing: bool,
     /// The node is under repair or suspended.
@@ -425,28 +423,24 @@ impl Node {
         self.repairs.ops.retain(|op| !needs_machine(op));
     }
 
-    /// A stopped state machine does not compact the log, since a damaged leader can only help its followers with
-    /// entries. But a repair that waits for long must not fill the disk, where the snapshot needs room.
+    /// A stopped state machine does not compact the log, which has this member's only copy of its entries. But after a
+    /// long wait, the log itself may take the space that the snapshot needs. It then drops what a quorum has without
+    /// this member.
     fn trim_log(&mut self) {
-        if self.now < self.repairs.next_trim {
+        let Some(target) = &self.repairs.target else {
             return;
-        }
-        self.repairs.next_trim = self.now + self.config.election;
-        // The entries since the last time stay, since followers may not have them yet.
-        let committed = std::mem::replace(&mut self.repairs.committed, self.applier.target());
-        let (log, target) = (self.raft.log(), self.repairs.target.as_ref());
+        };
+        let obstacle = target.progress().and_then(|repair| repair.obstacle);
+        let needs_space = obstacle == Some(RepairObstacle::NoSpace) || !self.full_disk.has_room();
+        let (log, last) = (self.raft.log(), target.expendable());
         let base = log.base().last.index;
-        let unneeded = target.map_or(base, |target| target.unneeded(committed).min(committed));
-        if unneeded <= base {
-            return;
-        }
-        if self.full_disk.has_room() && log.bytes_between(base, unneeded) <= self.config.lag_bytes {
+        if !needs_space || last <= base || log.bytes_between(base, last) <= self.config.lag_bytes {
             return;
         }
         reached!("node.repair.trims_log");
-        self.applier.skip_to(unneeded);
-        self.raft.step(Input::Applied(unneeded));
-        self.machine_durable = unneeded;
+        self.applier.skip_to(last);
+        self.raft.step(Input::Applied(last));
+        self.machine_durable = last;
         self.repairs.is_trimming = true;
         self.compact();
         self.repairs.is_trimming = false;

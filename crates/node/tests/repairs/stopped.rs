@@ -3,11 +3,11 @@
 use quorate_base::DamageKind::{Corrupt, Diverged, Missing};
 use quorate_base::{Damage, Index, NodeId};
 use quorate_node::history::Provenance;
-use quorate_node::repair::{RepairEvent, RepairMessage};
+use quorate_node::repair::{RepairEvent, RepairMessage, RepairPhase, Report};
 use quorate_node::{Event, Failure, Node, PeerMessage, Reason, Space};
 use quorate_raft::{Body, Message, Priority};
 
-use super::script::{Script, T, entry, inspect};
+use super::script::{Script, T, entry, inspect, ready};
 use super::setup;
 use crate::common::snapshots::{one_behind, small};
 use crate::common::{Cluster, Outcome, noop_after};
@@ -106,32 +106,72 @@ fn a_damaged_leader_opens_no_snapshot_for_a_follower() {
     assert!(!cluster.host(leader).waits_for_view());
 }
 
+/// A damaged member with this many committed entries. A log of more than four entries is long.
+fn with_log(last: u64) -> Script {
+    let mut member = Script::with(3, Some(setup()), |config| {
+        (config.keep_entries, config.lag_bytes) = (0, 4 * noop_after(entry(1)).len() as u64);
+    })
+    .damaged(Corrupt);
+    member.commit(last);
+    member
+}
+
+/// Runs a comparison, after which these voters report the same state after entry `last`.
+fn verify(member: &mut Script, voters: &[u64], last: u64) {
+    member.reports("ii");
+    let round = member.round;
+    for id in 2..=3 {
+        let report = if voters.contains(&id) {
+            ready(last, 7)
+        } else {
+            Report::Unreadable
+        };
+        member.receive(id, RepairMessage::Report(round, report));
+    }
+    assert_eq!(member.progress().phase, RepairPhase::Fetching);
+}
+
 #[test]
-fn a_waiting_repair_trims_the_log_only_if_it_is_too_long_or_the_disk_is_full() {
-    for (last, space, base) in [(4, Space::Ok, 0), (5, Space::Ok, 5), (4, Space::Low, 4)] {
-        let mut member = Script::with(3, Some(setup()), |config| {
-            (config.keep_entries, config.lag_bytes) = (0, 4 * noop_after(entry(1)).len() as u64);
-        });
-        member.commit(last);
-        let mut member = member.damaged(Corrupt);
+fn a_waiting_repair_keeps_its_log_however_long_it_is() {
+    for space in [Space::Ok, Space::Low, Space::Out] {
+        let mut member = with_log(9);
         member.step(Event::Space(space));
-        member.pass(T - 1);
-        assert_eq!(
-            member.node().status().first,
-            Index(1),
-            "followers may lack recent entries"
-        );
-        member.pass(1);
-        assert_eq!(member.node().status().first, Index(base + 1), "{last} {space:?}");
+        member.pass(10 * T);
+        assert_eq!(member.node().status().first, Index(1), "{space:?}");
     }
 }
 
 #[test]
-fn trimming_keeps_the_entries_after_the_snapshot_that_is_being_fetched() {
-    let mut member = Script::with(3, Some(setup()), |config| config.keep_entries = 0).damaged(Corrupt);
-    member.reports("ii");
-    member.reports("77");
-    member.commit(9);
-    member.pass(3 * T);
-    assert_eq!(member.node().status().first, Index(3));
+fn a_long_log_gives_way_to_the_snapshot_only_if_an_independent_quorum_has_its_entries() {
+    for lacks in [
+        "nothing",
+        "length",
+        "shortage",
+        "quorum",
+        "independence",
+        "recency",
+    ] {
+        let last = if lacks == "length" { 4 } else { 5 };
+        let mut member = with_log(last);
+        member.set_source(3, (lacks == "independence").then_some(2));
+        let at = last - u64::from(lacks == "recency");
+        verify(&mut member, if lacks == "quorum" { &[3] } else { &[2, 3] }, at);
+        // Nobody has reported these.
+        member.commit(9);
+        member.begin_snapshot(3, 0, entry(at));
+        if lacks != "shortage" {
+            member.step(Event::StageFailed { stream: 1 });
+        }
+        member.pass(3 * T);
+        let first = if lacks == "nothing" { last + 1 } else { 1 };
+        assert_eq!(member.node().status().first, Index(first), "lacks {lacks}");
+    }
+}
+
+#[test]
+fn a_log_that_has_filled_the_disk_gives_way_before_the_transfer() {
+    let mut member = with_log(5);
+    member.step(Event::Space(Space::Out));
+    verify(&mut member, &[2, 3], 5);
+    assert_eq!(member.node().status().first, Index(6));
 }

@@ -158,26 +158,7 @@ impl Cluster<'_> {
         if trusts_its_store && (is_segment || files::is_held_segment(&erased.file, files::SPARE_SEGMENT)) {
             return Some(Excuse::LogTruncated);
         }
-        if !is_segment {
-            return None;
-        }
-        if machine.had_just_lost_store(erased.at) {
-            return Some(Excuse::DeletedFiles);
-        }
-        let blocked = "cannot rebuild its state yet: its disk is full";
-        let is_waiting = |since: Duration| {
-            let rebuilt = machine.volume.named_after("store", since);
-            (since..rebuilt.unwrap_or(Duration::MAX)).contains(&erased.at)
-        };
-        let waits_for_space = self
-            .world
-            .journal
-            .times(&machine.label, blocked)
-            .into_iter()
-            .any(is_waiting);
-        let is_damaged = self.corrupted.borrow().contains(&machine.label);
-        let needs_space = waits_for_space && erased.was_disk_filled;
-        (is_damaged && needs_space && lost.is_subset(&self.markers())).then_some(Excuse::TrimmedLog)
+        (is_segment && machine.had_just_lost_store(erased.at)).then_some(Excuse::DeletedFiles)
     }
 
     /// Whether a member whose disk a fault has filled has begun to refuse clients since then.
@@ -561,37 +542,6 @@ mod tests {
                 Ok(cluster.why_truncated(machine, &erased, &[0].into()))
             });
             assert_eq!(run.result, Ok(expected), "{file}, {delay}, {restarts}");
-        }
-    }
-
-    #[test]
-    fn a_trimmed_log_is_excused_only_while_a_repair_waits_on_a_filled_disk() {
-        for lacks in ["nothing", "damage", "wait", "filled disk", "other copy"] {
-            let run = World::run(0, async |world| {
-                let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
-                cluster.members.iter().for_each(|machine| machine.start());
-                cluster
-                    .wait_until_healthy(&cluster.members, super::super::SETTLING)
-                    .await?;
-                let machine = &cluster.members[0];
-                let write = cluster.write(machine).await? + u32::from(lacks == "other copy");
-                if lacks != "damage" {
-                    cluster.corrupted.borrow_mut().insert(machine.label.clone());
-                }
-                if lacks != "wait" {
-                    let blocked = "cannot rebuild its state yet: its disk is full";
-                    world.journal.log(&machine.label, blocked);
-                }
-                let erased = Erased {
-                    file: "wal-0000000000000001".into(),
-                    at: world.journal.now() + Duration::from_millis(1),
-                    was_disk_filled: lacks != "filled disk",
-                    ..Erased::default()
-                };
-                Ok(cluster.why_truncated(machine, &erased, &[write].into()))
-            });
-            let expected = (lacks == "nothing").then_some(Excuse::TrimmedLog);
-            assert_eq!(run.result, Ok(expected), "lacks {lacks}");
         }
     }
 

@@ -88,7 +88,6 @@ impl Mount {
                 last_copies: &markers - &left.unwrap_or_default(),
                 markers,
                 was_replaced: new.is_some(),
-                was_disk_filled: medium.is_filled(),
             };
             medium.erased.push(erased);
         }

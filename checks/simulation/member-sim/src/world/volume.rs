@@ -68,7 +68,6 @@ pub struct Erased {
     pub last_copies: Markers,
     /// Another file has taken its name.
     pub was_replaced: bool,
-    pub was_disk_filled: bool,
 }
 
 #[derive(Debug)]
@@ -152,10 +151,6 @@ impl Medium {
         self.countdown = None;
     }
 
-    pub fn is_filled(&self) -> bool {
-        self.capacity != CAPACITY
-    }
-
     pub fn free(&self) -> u64 {
         self.capacity.saturating_sub(self.size(ROOT))
     }
@@ -225,7 +220,7 @@ impl Volume {
     }
 
     pub fn is_filled(&self) -> bool {
-        self.medium().is_filled()
+        self.medium().capacity != CAPACITY
     }
 
     /// Makes the power fail during a later operation.

@@ -93,7 +93,7 @@ impl Hosted {
         // A follower counts only committed entries, since it may need more entries before any can be committed.
         let end = if leads { raft.last().index } else { raft.commit() };
         let room = if node.is_machine_stopped() {
-            // A repair needs new entries, and trims the log itself.
+            // A repair needs new entries, and may wait for a membership change that follows them in the log.
             limit
         } else if self.flow.waits_for_job(node) {
             0
