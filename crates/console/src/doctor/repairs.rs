@@ -27,7 +27,7 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
             if needs_space == Some(true) && repair.kind != RepairKind::Log {
                 let message = format!("{name} cannot {task}: {detail}. Cause: {cause}.");
                 let fix = "Enlarge the file system of `--data-dir`, or free space on it: a repair needs twice the \
-                           store's size. It then continues by itself.";
+                           store's size. It then continues by itself. Do not delete files of the log.";
                 check.advise(Critical, message, fix, [on(name, FreeSpace)]);
             } else if report.state == RepairState::Blocked {
                 let message = format!("{name} cannot {task}: {detail}. Cause: {cause}.");
@@ -41,7 +41,7 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
                 );
             } else {
                 let message = format!("{name} is {}: {detail}. Cause: {cause}.", repair.kind.phrases().0);
-                let fix = "Wait, and keep the other members running and upgraded.";
+                let fix = "Wait, and keep the other members running and upgraded. Remove any that is lost.";
                 check.add(Warning, message, fix);
             }
         }

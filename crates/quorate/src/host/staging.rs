@@ -64,7 +64,7 @@ impl Staging {
         let event = self.0.carry_out(op).map_err(|error| error.to_string())?;
         match &event {
             Some(Event::StageFailed { .. }) => {
-                tracing::error!("cannot stage a snapshot from the leader: the disk is full");
+                tracing::error!("cannot stage a snapshot: the disk is full");
             }
             _ if resumes => {
                 tracing::info!("resuming a snapshot transfer that the restart interrupted")
