@@ -142,7 +142,7 @@ fn a_waiting_repair_keeps_its_log_however_long_it_is() {
 }
 
 #[test]
-fn a_long_log_gives_way_to_the_snapshot_only_if_an_independent_quorum_has_its_entries() {
+fn a_long_log_gives_way_to_the_snapshot_only_if_a_quorum_has_its_entries() {
     for lacks in [
         "nothing",
         "length",
@@ -163,7 +163,8 @@ fn a_long_log_gives_way_to_the_snapshot_only_if_an_independent_quorum_has_its_en
             member.step(Event::StageFailed { stream: 1 });
         }
         member.pass(3 * T);
-        let first = if lacks == "nothing" { last + 1 } else { 1 };
+        let is_trimmed = matches!(lacks, "nothing" | "independence");
+        let first = if is_trimmed { last + 1 } else { 1 };
         assert_eq!(member.node().status().first, Index(first), "lacks {lacks}");
     }
 }
