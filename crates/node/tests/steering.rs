@@ -1,5 +1,6 @@
 //! The steps with which a group's leader follows its placement.
 
+mod flow;
 mod group;
 mod leaders;
 mod moves;

@@ -8,7 +8,7 @@ use quorate_raft::{Change, Promote};
 use super::GROUP;
 use super::group::Group;
 
-const ADDED: &str = "0 change, 0 {1, 2, 3}+[4]";
+pub const ADDED: &str = "0 change, 0 {1, 2, 3}+[4]";
 const PROBED: &str = "0 probe [2, 4]";
 const SWAPPED: &str = "0 change, 0 {1, 2, 4}, 0 settle 5";
 

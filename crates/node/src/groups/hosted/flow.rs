@@ -3,11 +3,16 @@
 //! A replica whose state machine is too far behind takes no further commands: a follower drops them, and a leader
 //! holds them. While a follower catches up from a snapshot, its leader keeps more of the log. For the new voter of a
 //! move, it also admits commands at only half of that replica's pace, so that the move ends.
+//!
+//! A replica under repair cannot compact its log, and may wait for a long time if its group has no healthy majority. If it
+//! dropped commands, it would also miss the membership change behind them that replaces a lost voter. So the leader of
+//! such a group holds commands instead.
 
 use std::collections::BTreeMap;
 
 use quorate_base::{Index, NodeId};
 use quorate_marks::reached;
+use quorate_raft::quorum::has_quorum;
 use quorate_raft::{Log, RoleKind};
 
 use super::Hosted;
@@ -20,6 +25,7 @@ use crate::node::Node;
 /// The entries that may be applied while one job runs, as a multiple of the limit.
 const JOB_FACTOR: u64 = 8;
 /// The entries that the log keeps for a follower that catches up, likewise. The size of its snapshot is added.
+/// A leader without a healthy majority appends as many.
 const RETENTION_FACTOR: u64 = 16;
 /// A follower that makes no progress for this many election timeouts is no longer waited for.
 const GIVE_UP: Nanos = 60;
@@ -35,6 +41,8 @@ pub(super) struct Flow {
     /// The time and the end of the log at the last turn.
     last_turn: (Nanos, Index),
     catching_up: BTreeMap<NodeId, CatchUp>,
+    /// The bytes that this replica has appended as the leader since a majority of the voters was last healthy.
+    degraded_bytes: u64,
 }
 
 #[derive(Debug)]
@@ -62,6 +70,7 @@ impl Flow {
             is_full: false,
             last_turn: (0, Index::ZERO),
             catching_up: BTreeMap::new(),
+            degraded_bytes: 0,
         }
     }
 
@@ -93,7 +102,6 @@ impl Hosted {
         // A follower counts only committed entries, since it may need more entries before any can be committed.
         let end = if leads { raft.last().index } else { raft.commit() };
         let room = if node.is_machine_stopped() {
-            // A repair needs new entries, and may wait for a membership change that follows them in the log.
             limit
         } else if self.flow.waits_for_job(node) {
             0
@@ -103,6 +111,13 @@ impl Hosted {
         self.flow.is_full = room == 0;
         reached!("node.flow.full", room == 0);
         let before = std::mem::replace(&mut self.flow.last_turn, (now, raft.last().index));
+        if leads {
+            self.flow.degraded_bytes += bytes(raft.log(), before.1, end);
+        }
+        if self.flow.degraded_bytes > 0 && has_quorum(raft.config(), |id| self.is_healthy(id)) {
+            self.flow.degraded_bytes = 0;
+        }
+        let room = room.min((RETENTION_FACTOR * limit).saturating_sub(self.flow.degraded_bytes));
         let is_steady =
             self.flow.catching_up.is_empty() && raft.config().learners.is_empty() && !node.sends_snapshots();
         let paced = if is_steady {
