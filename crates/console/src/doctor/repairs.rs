@@ -5,6 +5,7 @@ use quorate_admin::cluster::Member;
 use quorate_admin::doctor::Severity::{Critical, Info, Warning};
 use quorate_admin::repair::{Repair, RepairKind, RepairState};
 
+use super::storage::is_missing_voter;
 use super::{Check, Evidence, counted, on, size};
 use crate::repairs::first_sentence;
 
@@ -16,6 +17,19 @@ pub(super) fn is_without_store(evidence: &Evidence, member: &Member) -> bool {
     let report = evidence.vitals.get(&member.id).and_then(|it| it.repairs.as_ref());
     let is_open = |it: &Repair| it.kind == RepairKind::Store && it.finished.is_none();
     report.is_some_and(|it| it.state != RepairState::Verifying && it.repairs.iter().any(is_open))
+}
+
+/// What to do about a repair that needs no decision.
+fn waiting_fix(evidence: &Evidence, member: &Member, state: RepairState) -> &'static str {
+    let is_full = evidence.vitals.get(&member.id).and_then(|it| it.disk_full) == Some(true);
+    if state != RepairState::Waiting || !evidence.cluster.members.iter().any(is_missing_voter) {
+        "Wait, and keep the other members running and upgraded."
+    } else if is_full {
+        // Two voters are no quorum without the damaged one, so its log could not make space for the snapshot.
+        "Start the voters that are down. If one is lost, enlarge this member's disk, and then remove that voter."
+    } else {
+        "Start the voters that are down, or remove those that are lost. This member's log grows while it waits."
+    }
 }
 
 pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
@@ -41,8 +55,7 @@ pub(super) fn repairs(evidence: &Evidence, check: &mut Check) {
                 );
             } else {
                 let message = format!("{name} is {}: {detail}. Cause: {cause}.", repair.kind.phrases().0);
-                let fix = "Wait, and keep the other members running and upgraded. Remove any that is lost.";
-                check.add(Warning, message, fix);
+                check.add(Warning, message, waiting_fix(evidence, member, report.state));
             }
         }
         for kept in &report.kept {
@@ -164,6 +177,25 @@ pub(super) mod tests {
         let finding = scene.worst("repairs");
         assert_eq!(finding.severity, Critical);
         assert!(finding.fix.unwrap().contains("free space"));
+    }
+
+    #[test]
+    fn only_a_repair_that_waits_for_a_missing_voter_suggests_its_removal() {
+        for (state, is_missing, is_full, expected) in [
+            (RepairState::Waiting, false, false, "Wait, and"),
+            (RepairState::Rebuilding, true, false, "Wait, and"),
+            (RepairState::Waiting, true, false, "or remove those that are lost"),
+            (RepairState::Waiting, true, true, "and then remove that voter"),
+        ] {
+            let mut scene = Scene::healthy();
+            repair(&mut scene, state, 1);
+            scene.vitals.disk_full = Some(is_full);
+            if is_missing {
+                scene.members[2].contact = quorate_admin::cluster::Contact::None;
+            }
+            let fix = scene.worst("repairs").fix.unwrap();
+            assert!(fix.contains(expected), "{fix}");
+        }
     }
 
     #[test]

@@ -35,7 +35,7 @@ pub(super) fn full_disks(evidence: &Evidence, check: &mut Check) {
     }
 }
 
-fn is_missing_voter(member: &Member) -> bool {
+pub(super) fn is_missing_voter(member: &Member) -> bool {
     member.contact == Contact::None && !member.learner
 }
 
