@@ -851,7 +851,8 @@ impl Node {
             return;
         }
         // On a full disk the log needs the space more than slow followers need the entries.
-        let (keep_entries, keep_bytes) = match self.full_disk.has_room() && base >= self.compact_through {
+        let has_room = self.full_disk.has_room() && !self.repairs.is_trimming;
+        let (keep_entries, keep_bytes) = match has_room && base >= self.compact_through {
             true => (self.config.keep_entries, self.config.keep_bytes),
             false => (0, 0),
         };
@@ -862,10 +863,10 @@ impl Node {
             .into_iter()
             .chain(self.held_after.filter(|held| *held >= base))
             .min()
-            .filter(|_| self.full_disk.has_room());
+            .filter(|_| has_room);
         let kept = follower.map_or(Index(low), |matched| matched.min(Index(low)));
         reached!("node.compact.held_by_follower", kept < Index(low));
-        let retention = self.retention.filter(|_| self.full_disk.has_room());
+        let retention = self.retention.filter(|_| has_room);
         let kept = retention.map_or(kept, |retention| {
             let after = retention.after.clamp(base, covered);
             kept.min(retention::base_within(log, after, covered, retention.max_bytes))

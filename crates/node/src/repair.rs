@@ -227,6 +227,8 @@ pub(crate) struct Context<'a> {
     pub raft: &'a Raft,
     pub levels: &'a Levels,
     pub sources: &'a Sources,
+    /// The disk is so full that the log takes no commands.
+    pub is_log_full: bool,
     pub applier: &'a mut Applier,
     pub incoming: &'a mut Incoming,
     pub outgoing: &'a mut Outgoing,

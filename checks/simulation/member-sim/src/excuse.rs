@@ -12,6 +12,8 @@ pub enum Excuse {
     NotOutvoted,
     /// A member whose store was falsified drops the log segment with the right value.
     LogTruncated,
+    /// A disk has no space for both the log and a repair's snapshot, and a majority of the voters has the dropped writes.
+    NoSpaceForBoth,
     /// A member deletes its spare with the right value, because two stores that were each falsified confirm the new one.
     FalselyConfirmed,
     /// A write went only to files that a fault had just deleted.
@@ -40,6 +42,7 @@ impl Excuse {
             Excuse::NotOutvoted | Excuse::LogTruncated | Excuse::DeletedFiles => 10,
             Excuse::UnrefusableClone | Excuse::InterruptedRecovery | Excuse::LatentFault => 3,
             Excuse::JoinedTwin
+            | Excuse::NoSpaceForBoth
             | Excuse::RivalRecoveries
             | Excuse::RolledBackHalf
             | Excuse::FalselyConfirmed => 1,

@@ -83,7 +83,7 @@ pub struct World {
     rng: Mutex<Rng>,
     scheduler: Arc<Scheduler>,
     lives: Mutex<Vec<Arc<Life>>>,
-    volumes: Mutex<Vec<Volume>>,
+    volumes: Arc<Mutex<Vec<Volume>>>,
 }
 
 impl World {
@@ -104,7 +104,7 @@ impl World {
             excuses: Mutex::default(),
             max_segment_bytes: Mutex::new(u32::MAX),
             lives: Mutex::default(),
-            volumes: Mutex::default(),
+            volumes: Arc::default(),
             journal,
         };
         let result = catch_unwind(AssertUnwindSafe(|| {
@@ -201,7 +201,11 @@ impl World {
     }
 
     pub fn volume(&self) -> Volume {
-        let volume = Volume::new(self.rng().fork(), self.journal.clone());
+        let volume = Volume::new(
+            self.rng().fork(),
+            self.journal.clone(),
+            Arc::downgrade(&self.volumes),
+        );
         lock(&self.volumes).push(volume.clone());
         volume
     }

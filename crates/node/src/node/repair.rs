@@ -14,8 +14,7 @@ use crate::repair::detector::Finding;
 use crate::repair::source::Offers;
 use crate::repair::target::{Target, announce};
 use crate::repair::{
-    Context, RepairEvent, RepairMessage, RepairObstacle, RepairOp, RepairProgress, RepairSetup, Report,
-    Sources, other_voters,
+    Context, RepairEvent, RepairMessage, RepairOp, RepairProgress, RepairSetup, Report, Sources, other_voters,
 };
 use crate::snapshot::incoming::Identity;
 
@@ -229,6 +228,7 @@ impl Node {
             raft: &self.raft,
             levels: &self.changes.levels,
             sources: &self.repairs.sources,
+            is_log_full: self.full_disk.is_out(),
             applier: &mut self.applier,
             incoming: &mut self.incoming,
             outgoing: &mut self.outgoing,
@@ -335,7 +335,6 @@ impl Node {
     pub(super) fn update_repairs(&mut self) {
         if self.applier.is_stopped() {
             self.stop_machine();
-            self.trim_log();
         }
         loop {
             let mut audit = self.repairs.audit.take();
@@ -349,6 +348,7 @@ impl Node {
                 break;
             }
         }
+        self.trim_log();
         self.note_repairs();
         self.step_inputs();
     }
@@ -423,18 +423,18 @@ impl Node {
         self.repairs.ops.retain(|op| !needs_machine(op));
     }
 
-    /// A stopped state machine does not compact the log, which has this member's only copy of its entries. But after a
-    /// long wait, the log itself may take the space that the snapshot needs. It then drops what a quorum has without
-    /// this member.
+    /// While the state machine is stopped, the log has this member's only copy of new entries, and is not compacted.
+    /// But it may take the space that the snapshot needs, and a healthy majority must not need an operator.
     fn trim_log(&mut self) {
-        let Some(target) = &self.repairs.target else {
+        let Some(target) = &mut self.repairs.target else {
             return;
         };
-        let obstacle = target.progress().and_then(|repair| repair.obstacle);
-        let needs_space = obstacle == Some(RepairObstacle::NoSpace) || !self.full_disk.has_room();
-        let (log, last) = (self.raft.log(), target.expendable());
-        let base = log.base().last.index;
-        if !needs_space || last <= base || log.bytes_between(base, last) <= self.config.lag_bytes {
+        let Some(last) = target.take_expendable() else {
+            return;
+        };
+        // Copies of one state suffice, as for a spare, unless this member's data is disputed (repair rule 13).
+        let is_confirmed = target.is_independent();
+        if last <= self.raft.log().base().last.index || (!is_confirmed && self.keeps_damaged_state()) {
             return;
         }
         reached!("node.repair.trims_log");

@@ -3,14 +3,14 @@
 use quorate_base::DamageKind::{Corrupt, Diverged, Missing};
 use quorate_base::{Damage, Index, NodeId};
 use quorate_node::history::Provenance;
-use quorate_node::repair::{RepairEvent, RepairMessage, RepairPhase, Report};
+use quorate_node::repair::{RepairEvent, RepairMessage, RepairObstacle, RepairPhase, Report};
 use quorate_node::{Event, Failure, Node, PeerMessage, Reason, Space};
 use quorate_raft::{Body, Message, Priority};
 
 use super::script::{Script, T, entry, inspect, ready};
 use super::setup;
 use crate::common::snapshots::{one_behind, small};
-use crate::common::{Cluster, Outcome, noop_after};
+use crate::common::{Cluster, Outcome};
 
 fn assert_refuses_requests(cluster: &mut Cluster) {
     for token in [cluster.propose(1, "x"), cluster.read(1, true)] {
@@ -106,13 +106,16 @@ fn a_damaged_leader_opens_no_snapshot_for_a_follower() {
     assert!(!cluster.host(leader).waits_for_view());
 }
 
-/// A damaged member with this many committed entries. A log of more than four entries is long.
-fn with_log(last: u64) -> Script {
-    let mut member = Script::with(3, Some(setup()), |config| {
-        (config.keep_entries, config.lag_bytes) = (0, 4 * noop_after(entry(1)).len() as u64);
-    })
-    .damaged(Corrupt);
-    member.commit(last);
+/// A damaged member with five committed entries, which a healthy member would keep for slow followers.
+fn with_log(is_disputed: bool) -> Script {
+    let mut member = Script::new(3);
+    if is_disputed {
+        member.receive(2, inspect(3, 5, 2));
+        member.digest(Some(7));
+        member.receive(3, RepairMessage::Disputed(5));
+    }
+    let mut member = member.damaged(Corrupt);
+    member.commit(5);
     member
 }
 
@@ -132,9 +135,9 @@ fn verify(member: &mut Script, voters: &[u64], last: u64) {
 }
 
 #[test]
-fn a_waiting_repair_keeps_its_log_however_long_it_is() {
+fn a_waiting_repair_keeps_its_log() {
     for space in [Space::Ok, Space::Low, Space::Out] {
-        let mut member = with_log(9);
+        let mut member = with_log(false);
         member.step(Event::Space(space));
         member.pass(10 * T);
         assert_eq!(member.node().status().first, Index(1), "{space:?}");
@@ -142,37 +145,54 @@ fn a_waiting_repair_keeps_its_log_however_long_it_is() {
 }
 
 #[test]
-fn a_long_log_gives_way_to_the_snapshot_only_if_a_quorum_has_its_entries() {
-    for lacks in [
-        "nothing",
-        "length",
-        "shortage",
-        "quorum",
-        "independence",
-        "recency",
+fn the_log_is_dropped_only_if_a_snapshot_did_not_fit_and_a_quorum_has_its_entries() {
+    for (case, is_dropped) in [
+        ("plain", true),
+        ("fits", false),
+        ("wiped voter", false),
+        ("old state", false),
+        ("copy", true),
+        ("disputed", true),
+        ("disputed copy", false),
     ] {
-        let last = if lacks == "length" { 4 } else { 5 };
-        let mut member = with_log(last);
-        member.set_source(3, (lacks == "independence").then_some(2));
-        let at = last - u64::from(lacks == "recency");
-        verify(&mut member, if lacks == "quorum" { &[3] } else { &[2, 3] }, at);
-        // Nobody has reported these.
-        member.commit(9);
-        member.begin_snapshot(3, 0, entry(at));
-        if lacks != "shortage" {
+        let mut member = with_log(case.starts_with("disputed"));
+        member.set_source(3, case.ends_with("copy").then_some(2));
+        verify(&mut member, &[2, 3], 5);
+        member.begin_snapshot(3, 0, entry(5));
+        if case != "fits" {
             member.step(Event::StageFailed { stream: 1 });
         }
-        member.pass(3 * T);
-        let is_trimmed = matches!(lacks, "nothing" | "independence");
-        let first = if is_trimmed { last + 1 } else { 1 };
-        assert_eq!(member.node().status().first, Index(first), "lacks {lacks}");
+        member.reports("ii");
+        member.pass(T);
+        assert_eq!(member.node().status().first, Index(1), "the reports are old");
+
+        let voters = if case == "wiped voter" { &[3][..] } else { &[2, 3] };
+        verify(&mut member, voters, if case == "old state" { 4 } else { 5 });
+        // Nobody has reported these.
+        member.commit(9);
+        member.pass(T);
+        let first = Index(if is_dropped { 6 } else { 1 });
+        assert_eq!(member.node().status().first, first, "{case}");
     }
 }
 
 #[test]
-fn a_log_that_has_filled_the_disk_gives_way_before_the_transfer() {
-    let mut member = with_log(5);
-    member.step(Event::Space(Space::Out));
-    verify(&mut member, &[2, 3], 5);
-    assert_eq!(member.node().status().first, Index(6));
+fn a_log_without_space_for_the_snapshots_last_entry_is_dropped() {
+    for (space, at, is_dropped) in [
+        (Space::Out, 6, true),
+        (Space::Low, 6, false),
+        (Space::Out, 5, false),
+    ] {
+        let mut member = with_log(false);
+        member.step(Event::Space(space));
+        verify(&mut member, &[2, 3], at);
+        member.snapshot(3, 0, entry(at));
+        let obstacle = is_dropped.then_some(RepairObstacle::NoSpace);
+        assert_eq!(member.progress().obstacle, obstacle, "{space:?} {at}");
+        if is_dropped {
+            member.pass(T);
+            verify(&mut member, &[2, 3], at);
+            assert_eq!(member.node().status().first, Index(6));
+        }
+    }
 }

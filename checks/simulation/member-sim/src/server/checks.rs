@@ -158,7 +158,24 @@ impl Cluster<'_> {
         if trusts_its_store && (is_segment || files::is_held_segment(&erased.file, files::SPARE_SEGMENT)) {
             return Some(Excuse::LogTruncated);
         }
-        (is_segment && machine.had_just_lost_store(erased.at)).then_some(Excuse::DeletedFiles)
+        if !is_segment {
+            return None;
+        }
+        if machine.had_just_lost_store(erased.at) {
+            return Some(Excuse::DeletedFiles);
+        }
+        let blocked = "cannot rebuild its state yet: its disk is full";
+        let is_waiting = |since: Duration| {
+            let rebuilt = machine.volume.named_after("store", since);
+            (since..rebuilt.unwrap_or(Duration::MAX)).contains(&erased.at)
+        };
+        let shortages = self.world.journal.times(&machine.label, blocked);
+        let has_all = |voter: &&Rc<Machine>| {
+            let mut disks = erased.elsewhere.iter();
+            disks.any(|(disk, writes)| *disk == voter.volume && lost.is_subset(writes))
+        };
+        let is_on_majority = 2 * self.voters().iter().filter(has_all).count() > self.voters().len();
+        (shortages.into_iter().any(is_waiting) && is_on_majority).then_some(Excuse::NoSpaceForBoth)
     }
 
     /// Whether a member whose disk a fault has filled has begun to refuse clients since then.
@@ -542,6 +559,35 @@ mod tests {
                 Ok(cluster.why_truncated(machine, &erased, &[0].into()))
             });
             assert_eq!(run.result, Ok(expected), "{file}, {delay}, {restarts}");
+        }
+    }
+
+    #[test]
+    fn a_dropped_log_is_excused_only_if_a_snapshot_did_not_fit_and_a_majority_had_its_writes() {
+        for (did_fit, copies, expected) in [
+            (false, 2, Some(Excuse::NoSpaceForBoth)),
+            (true, 2, None),
+            (false, 1, None),
+        ] {
+            let run = World::run(0, async |world| {
+                let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
+                let (machine, lost) = (&cluster.members[0], Markers::from([1, 2]));
+                if !did_fit {
+                    let blocked = "cannot rebuild its state yet: its disk is full";
+                    world.journal.log(&machine.label, blocked);
+                }
+                let writes = |other| if other <= copies { lost.clone() } else { [1].into() };
+                let erased = Erased {
+                    file: "wal-0000000000000001".into(),
+                    at: world.journal.now() + Duration::from_millis(1),
+                    elsewhere: [1, 2]
+                        .map(|it| (cluster.members[it].volume.clone(), writes(it)))
+                        .into(),
+                    ..Erased::default()
+                };
+                Ok(cluster.why_truncated(machine, &erased, &lost))
+            });
+            assert_eq!(run.result, Ok(expected), "{did_fit} {copies}");
         }
     }
 

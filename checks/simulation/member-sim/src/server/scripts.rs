@@ -3,6 +3,7 @@
 mod advice;
 mod chosen_store;
 mod clones;
+mod full_disk;
 mod rollback;
 mod spares;
 mod successions;

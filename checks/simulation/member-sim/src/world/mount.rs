@@ -82,14 +82,21 @@ impl Mount {
         medium.named.extend(new.map(|_| (at, name.clone())));
         if is_file {
             let left = (!markers.is_empty()).then(|| medium.markers());
-            let erased = Erased {
+            drop(medium);
+            let last_copies = &markers - &left.unwrap_or_default();
+            let elsewhere = if !last_copies.is_empty() && self.volume.is_filled() {
+                self.volume.find_elsewhere(&last_copies)
+            } else {
+                Vec::new()
+            };
+            self.volume.medium().erased.push(Erased {
                 file: name,
                 at,
-                last_copies: &markers - &left.unwrap_or_default(),
+                last_copies,
                 markers,
                 was_replaced: new.is_some(),
-            };
-            medium.erased.push(erased);
+                elsewhere,
+            });
         }
         Ok(())
     }

@@ -68,6 +68,8 @@ pub struct Erased {
     pub last_copies: Markers,
     /// Another file has taken its name.
     pub was_replaced: bool,
+    /// If a filled disk has lost its last copies: the other disks, and which of those writes they had at that moment.
+    pub elsewhere: Vec<(Volume, Markers)>,
 }
 
 #[derive(Debug)]
@@ -80,6 +82,8 @@ pub(super) struct Medium {
     pub named: Vec<(Duration, String)>,
     pub erased: Vec<Erased>,
     pub journal: Arc<Journal>,
+    /// All disks of the world.
+    all: Weak<Mutex<Vec<Volume>>>,
     rng: Rng,
 }
 
@@ -160,8 +164,14 @@ impl Medium {
 #[derive(Clone, Debug)]
 pub struct Volume(Arc<Mutex<Medium>>);
 
+impl PartialEq for Volume {
+    fn eq(&self, other: &Volume) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+}
+
 impl Volume {
-    pub(super) fn new(rng: Rng, journal: Arc<Journal>) -> Volume {
+    pub(super) fn new(rng: Rng, journal: Arc<Journal>, all: Weak<Mutex<Vec<Volume>>>) -> Volume {
         Volume(Arc::new(Mutex::new(Medium {
             drive: Drive::default(),
             capacity: CAPACITY,
@@ -170,8 +180,20 @@ impl Volume {
             named: Vec::new(),
             erased: Vec::new(),
             journal,
+            all,
             rng,
         })))
+    }
+
+    /// The other disks of the world, and which of these writes they have.
+    pub(super) fn find_elsewhere(&self, writes: &Markers) -> Vec<(Volume, Markers)> {
+        let all = self
+            .medium()
+            .all
+            .upgrade()
+            .expect("the world outlives its processes");
+        let others = lock(&all).clone().into_iter().filter(|it| it != self);
+        others.map(|it| (it.clone(), writes & &it.markers())).collect()
     }
 
     pub(super) fn medium(&self) -> MutexGuard<'_, Medium> {
