@@ -213,6 +213,18 @@ async fn a_leader_repairs_each_kind_of_damage_until_it_reaches_its_limit() {
 }
 
 #[tokio::test]
+async fn a_scrub_through_the_damaged_member_does_not_report_an_overload() {
+    let mut cluster = Cluster::start("repair-scrub", 3, &[]).await;
+    put_value(&cluster.servers).await;
+    let damaged = (cluster.leader().await + 1) % 3;
+    cluster.servers[(damaged + 1) % 3].kill();
+    flip(&cluster.servers[damaged]);
+    let text = run("scrub", &cluster.servers[damaged]).1;
+    says(&text, &["DAMAGED"]);
+    assert!(!text.contains("requests"), "{text}");
+}
+
+#[tokio::test]
 async fn two_damaged_members_of_three_are_rebuilt_from_the_intact_one() {
     let mut cluster = Cluster::start("repair-two", 3, &[]).await;
     put_value(&cluster.servers).await;

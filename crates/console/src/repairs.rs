@@ -162,7 +162,12 @@ pub(crate) async fn scrub(ctx: &Context, _: ScrubRequest) -> Result<Scrubbed, Er
     match handles.cluster.compare_keys(&root).await {
         Ok(comparison) => scrubbed.comparison = comparison,
         Err(error) => {
-            let error = format!("{} cannot hash its keys: {error}", handles.name());
+            let error = match handles.cluster.repair_report(&root).state {
+                RepairState::Waiting | RepairState::Rebuilding | RepairState::Verifying => {
+                    format!("{} is under repair, so use another endpoint", handles.name())
+                }
+                _ => format!("{} cannot hash its keys: {error}", handles.name()),
+            };
             let missing = members.iter().map(|member| Missing {
                 member: display_name(member),
                 error: error.clone(),

@@ -199,6 +199,16 @@ pub(super) mod tests {
     }
 
     #[test]
+    fn deleting_keys_is_no_remedy_for_a_member_without_a_store() {
+        for (state, helps) in [(RepairState::Healthy, true), (RepairState::Waiting, false)] {
+            let mut scene = Scene::healthy();
+            repair(&mut scene, state, 1);
+            scene.members[0].report.as_mut().unwrap().store.disk_free_bytes = Some(0);
+            assert_eq!(scene.worst("space").fix.unwrap().contains("quorate du"), helps);
+        }
+    }
+
+    #[test]
     fn a_member_that_waits_for_a_repair_is_not_catching_up() {
         let mut scene = Scene::healthy();
         repair(&mut scene, RepairState::Blocked, 1);

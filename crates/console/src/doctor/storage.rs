@@ -4,6 +4,7 @@ use quorate::Remedy::{ChooseStore, FreeSpace, RestoreBackup, Start};
 use quorate_admin::cluster::{BackupState, Cluster, Contact, Member, MemberReport, Store};
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 
+use super::repairs::is_without_store;
 use super::{Check, Evidence, Step, counted, duration, grade, on, on_each, size};
 use crate::cluster::health::{alarms, leaders_report, name, names, reports};
 
@@ -123,8 +124,14 @@ pub(super) fn space(evidence: &Evidence, check: &mut Check) {
             && let Some(severity) = grade(free < needed, free < DISK_CRITICAL_BYTES)
         {
             let (free, used) = (size(free), size(store.used_bytes));
-            let message = format!("The disk of {name} has {free} free, and its store holds {used}.");
-            let fix = format!("Enlarge the file system of `--data-dir`, or free space on it. {FREE_SPACE}");
+            let enlarge = "Enlarge the file system of `--data-dir`, or free space on it.";
+            let (message, fix) = if is_without_store(evidence, member) {
+                // It applies no deletions, which would only lengthen its log.
+                (format!("The disk of {name} has {free} free."), enlarge.to_owned())
+            } else {
+                let message = format!("The disk of {name} has {free} free, and its store holds {used}.");
+                (message, format!("{enlarge} {FREE_SPACE}"))
+            };
             check.advise(severity, message, fix, [on(name, FreeSpace)]);
         }
         if store.stale || store.disk_free_bytes.is_none() {
