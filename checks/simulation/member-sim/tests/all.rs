@@ -175,8 +175,9 @@ mod servers {
     }
 
     #[test]
-    fn a_repair_that_waits_on_a_full_disk_keeps_its_log() {
-        check_selected("tiny", [3283, 4768, 7399, 12664], &[]);
+    fn a_repair_drops_its_log_only_while_the_disk_is_full() {
+        check_selected("tiny", [3283, 5365], &[]);
+        check_selected("tiny", [4768, 7399, 12664], &[Excuse::NoSpaceForBoth; 3]);
     }
 
     #[test]

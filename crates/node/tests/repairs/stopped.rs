@@ -176,6 +176,29 @@ fn the_log_is_dropped_only_if_a_snapshot_did_not_fit_and_a_quorum_has_its_entrie
     }
 }
 
+/// An operator may have freed space meanwhile.
+#[test]
+fn the_log_is_not_dropped_for_an_attempt_that_failed_before_a_wait() {
+    for waits_for_voters in [false, true] {
+        let mut member = with_log(false);
+        verify(&mut member, &[2, 3], 5);
+        member.begin_snapshot(3, 0, entry(5));
+        member.step(Event::StageFailed { stream: 1 });
+        member.reports("ii");
+        if waits_for_voters {
+            member.pass(6 * T);
+        } else {
+            member.pass(T);
+            // This round fails, and a pause follows.
+            member.reports("ii");
+            member.reports("dd");
+            member.pass(T);
+        }
+        verify(&mut member, &[2, 3], 5);
+        assert_eq!(member.node().status().first, Index(1), "{waits_for_voters}");
+    }
+}
+
 #[test]
 fn a_log_without_space_for_the_snapshots_last_entry_is_dropped() {
     for (space, at, is_dropped) in [
@@ -187,6 +210,9 @@ fn a_log_without_space_for_the_snapshots_last_entry_is_dropped() {
         member.step(Event::Space(space));
         verify(&mut member, &[2, 3], at);
         member.snapshot(3, 0, entry(at));
+        member.pass(9 * T);
+        assert_eq!(member.progress().obstacle, None, "the log may find space");
+        member.pass(T);
         let obstacle = is_dropped.then_some(RepairObstacle::NoSpace);
         assert_eq!(member.progress().obstacle, obstacle, "{space:?} {at}");
         if is_dropped {
