@@ -133,9 +133,12 @@ async fn a_damaged_log_is_refused_with_file_offset_and_remedy() {
         let needle = b"the-value-number-0025";
         if let Some(at) = bytes.windows(needle.len()).position(|window| window == needle) {
             bytes[at + 3] ^= 0x10;
-            // The store may have that value. But nothing replaces the last frame.
+            // The store may have that value. But nothing replaces the last record. An earlier one of its frame would
+            // not do: after a checkpoint, intact entries may follow it, which show where the log ends.
             let last = bytes.windows(4).rposition(|window| window == b"QwFr");
-            bytes[last.expect("a frame") + 41] ^= 0x10;
+            let frame = last.expect("a frame");
+            let length = u32::from_le_bytes(bytes[frame + 16..frame + 20].try_into().unwrap());
+            bytes[frame + length as usize - 1] ^= 0x10;
             std::fs::write(&path, bytes).expect("the segment is written back");
             hit = Some((name, at));
         }
