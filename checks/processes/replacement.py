@@ -3,13 +3,16 @@
 import shutil
 import signal
 import subprocess
+from contextlib import suppress
 from typing import Self
 
 from checks.support.harness import Failed, Member, Place, environment
+from checks.processes.clients.store import Unavailable
 from checks.processes.faults import Faults
 
 # How `member replace` may end before its time: killed, told that a step is not possible now, or nobody answers.
 EARLY = [-signal.SIGKILL, 1, 3]
+NOT_ADDED = "the cluster has no member with this peer address"
 
 
 class Replacement:
@@ -79,9 +82,27 @@ class Replacement:
             raise Failed(f"{failed}: {self.said()[-2000:]}") from None
         if self.dead:
             self.old.start()
-        code = self.old.wait_for_end()
-        if not self.old.was_removed():
-            raise Failed(f"{self.old.name}, which was removed, has ended with {code}: {self.old.log_tail()}")
+        if self.dead and "--auto-rejoin" in self.old.command:
+            self.expect_waiting()
+        else:
+            code = self.old.wait_for_end()
+            if not self.old.was_removed():
+                raise Failed(f"{self.old.name}, which was removed, has ended with {code}: {self.old.log_tail()}")
         self.old.check()
         self.cluster.members = self.cluster.others(self.old)
         shutil.rmtree(self.old.place.data_dir)
+
+    def expect_waiting(self) -> None:
+        """With automatic rejoin, a member that was removed while it was down waits to be added again. It must not add itself."""
+        old, cluster = self.old, self.cluster
+        old.judge.explain("removed-while-down")
+        old.wait_until("the cluster's refusal", lambda: NOT_ADDED in old.log_text(old.began_at))
+        if cluster.probe(old, "/livez") is None or cluster.probe(old, "/readyz") is not None:
+            raise Failed(f"{old.name}, which was removed, must be live and not ready: {old.log_tail()}")
+        with suppress(Unavailable):
+            reply = cluster.request("kv/range", {"key": "AA==", "serializable": True}, old, 2)
+            raise Failed(f"{old.name}, which was removed, has served a read: {reply}")
+        if old.name in cluster.wait("the member list", cluster.peer_urls):
+            raise Failed(f"{old.name}, which was removed, is a member again: {old.log_tail()}")
+        if code := old.shut_down():
+            raise Failed(f"{old.name} has ended with {code} after SIGTERM: {old.log_tail()}")
