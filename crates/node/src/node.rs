@@ -286,7 +286,7 @@ impl Node {
             } => self.on_staged(stream, len, finished),
             Event::StageFailed { stream } => {
                 self.full_disk.snapshot_failed(&self.raft);
-                self.on_stage_failed(stream);
+                self.incoming.stage_failed(stream, &mut self.out);
             }
         }
         if !self.full_disk.has_room()

@@ -175,9 +175,8 @@ mod servers {
     }
 
     #[test]
-    fn a_repair_drops_its_log_only_while_the_disk_is_full() {
-        check_selected("tiny", [3283, 5365], &[]);
-        check_selected("tiny", [4768, 7399, 12664], &[Excuse::NoSpaceForBoth; 3]);
+    fn a_repair_on_a_full_disk_keeps_a_log_that_cannot_make_enough_space() {
+        check_selected("tiny", [3283, 4768, 5365, 7399, 12664], &[]);
     }
 
     #[test]

@@ -323,14 +323,6 @@ impl Node {
         }
     }
 
-    pub(super) fn on_stage_failed(&mut self, stage: StreamId) {
-        let was_pulling = self.incoming.pull().is_some();
-        self.incoming.stage_failed(stage, &mut self.out);
-        if was_pulling && self.incoming.pull().is_none() {
-            self.with_target(|target, _| target.out_of_space());
-        }
-    }
-
     /// Called after the core's effects were taken, and before entries are handed out.
     pub(super) fn update_repairs(&mut self) {
         if self.applier.is_stopped() {

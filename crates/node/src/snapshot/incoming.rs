@@ -41,6 +41,8 @@ struct Transfer {
     syncing: bool,
     /// A piece has arrived, so the sender has had an answer.
     is_flowing: bool,
+    /// See [`Pull::fitted`].
+    fitted: Option<u64>,
     phase: Phase,
 }
 
@@ -115,7 +117,7 @@ enum Phase {
     Receiving,
     /// All pieces are here, and the staging file is being synced.
     Finishing,
-    /// The snapshot of a repair is complete and durable.
+    /// The snapshot of a repair is complete, and durable if it has fit.
     Pulled,
     /// The core has logged the install. The state machine needs the file until it has restored it.
     Installing,
@@ -125,7 +127,10 @@ enum Phase {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pull {
     pub(crate) bytes: u64,
-    pub(crate) is_staged: bool,
+    pub(crate) is_complete: bool,
+    /// The disk was full after this many bytes. The staging file is gone, and further pieces are only counted, since
+    /// nothing else tells the size of a snapshot.
+    pub(crate) fitted: Option<u64>,
 }
 
 /// A piece from the peer.
@@ -241,6 +246,7 @@ impl Incoming {
             staged: received,
             syncing: false,
             is_flowing: false,
+            fitted: None,
             phase: Phase::Receiving,
         });
     }
@@ -275,13 +281,15 @@ impl Incoming {
         let current = self.current.as_ref().filter(|current| current.id.is_pull())?;
         Some(Pull {
             bytes: current.received,
-            is_staged: current.phase == Phase::Pulled,
+            is_complete: current.phase == Phase::Pulled,
+            fitted: current.fitted,
         })
     }
 
     /// The state machine is rebuilt from the staging file.
     pub(crate) fn use_pull(&mut self) {
-        self.current.as_mut().expect("it was staged").phase = Phase::Installing;
+        let current = self.current.as_mut().filter(|current| current.fitted.is_none());
+        current.expect("it was staged").phase = Phase::Installing;
     }
 
     pub(crate) fn end_pull(&mut self, out: &mut Outbox) {
@@ -324,9 +332,12 @@ impl Incoming {
             return ack(from, stream, 0, SnapshotOutcome::Refused, out);
         }
         (current.crc, current.is_flowing) = (crc, true);
+        current.received += piece.bytes.len() as u64;
+        if current.fitted.is_some() {
+            return current.skip(piece.done, out);
+        }
         if !piece.bytes.is_empty() {
             let (offset, bytes) = (piece.offset, piece.bytes);
-            current.received += bytes.len() as u64;
             out.effects.stage.push(StageOp::Write {
                 stream: current.stage,
                 offset,
@@ -416,9 +427,9 @@ impl Incoming {
         None
     }
 
-    /// There is no room for the staging file. The sender learns of it and may begin again.
+    /// There is no room for the staging file. A leader learns of it and may begin again. A repair ends its own transfer.
     pub(crate) fn stage_failed(&mut self, stage: StreamId, out: &mut Outbox) {
-        let Some(current) = self.current.as_ref().filter(|current| current.stage == stage) else {
+        let Some(current) = self.current.as_mut().filter(|current| current.stage == stage) else {
             reached!("node.take_snapshot.no_room_for_former");
             return;
         };
@@ -428,6 +439,11 @@ impl Incoming {
             "what is being installed was staged and synced"
         );
         reached!("node.take_snapshot.no_room");
+        if current.id.is_pull() {
+            current.fitted.get_or_insert(current.staged);
+            out.effects.stage.push(StageOp::Discard);
+            return current.skip(current.phase != Phase::Receiving, out);
+        }
         current.ack(0, SnapshotOutcome::Refused, out);
         self.drop_staging(out);
     }
@@ -479,6 +495,16 @@ impl Incoming {
 impl Transfer {
     fn ack(&self, len: u64, outcome: SnapshotOutcome, out: &mut Outbox) {
         ack(self.id.from, self.id.stream, len, outcome, out);
+    }
+
+    /// Acknowledges the received pieces without staging them.
+    fn skip(&mut self, is_complete: bool, out: &mut Outbox) {
+        if is_complete {
+            self.phase = Phase::Pulled;
+        } else if self.staged < self.received {
+            self.staged = self.received;
+            self.ack(self.staged, SnapshotOutcome::More, out);
+        }
     }
 
     /// Makes the written pieces durable. There is one sync at a time, so on a slow disk each covers more

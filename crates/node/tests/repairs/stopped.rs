@@ -1,16 +1,16 @@
 //! The rest of a node while its state machine is damaged.
 
 use quorate_base::DamageKind::{Corrupt, Diverged, Missing};
-use quorate_base::{Damage, Index, NodeId};
+use quorate_base::{Damage, Index, NodeId, Term};
 use quorate_node::history::Provenance;
 use quorate_node::repair::{RepairEvent, RepairMessage, RepairObstacle, RepairPhase, Report};
-use quorate_node::{Event, Failure, Node, PeerMessage, Reason, Space};
+use quorate_node::{Event, Failure, Node, PeerMessage, Reason, SnapshotOutcome, Space};
 use quorate_raft::{Body, Message, Priority};
 
 use super::script::{Script, T, entry, inspect, ready};
 use super::setup;
 use crate::common::snapshots::{one_behind, small};
-use crate::common::{Cluster, Outcome};
+use crate::common::{Cluster, Outcome, empty_chunk, peer};
 
 fn assert_refuses_requests(cluster: &mut Cluster) {
     for token in [cluster.propose(1, "x"), cluster.read(1, true)] {
@@ -24,6 +24,17 @@ fn assert_refuses_requests(cluster: &mut Cluster) {
 fn last_sent(member: &Script) -> Body {
     match member.frames.try_iter().last() {
         Some(PeerMessage::Raft(Message { body, .. })) => body,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn last_acknowledged(member: &Script) -> u64 {
+    match member.frames.try_iter().last() {
+        Some(PeerMessage::SnapshotAck {
+            len,
+            outcome: SnapshotOutcome::More,
+            ..
+        }) => len,
         other => panic!("{other:?}"),
     }
 }
@@ -134,6 +145,94 @@ fn verify(member: &mut Script, voters: &[u64], last: u64) {
     assert_eq!(member.progress().phase, RepairPhase::Fetching);
 }
 
+/// The empty snapshot of member 3 does not fit.
+fn overflow(member: &mut Script) {
+    member.step(Event::StageFailed { stream: 1 });
+    member.step(peer(3, empty_chunk(1, Term(0))));
+}
+
+/// Member 3 sends the next byte of a snapshot of zeros.
+fn send_byte(member: &mut Script, offset: u64, size: u64) {
+    let chunk = PeerMessage::SnapshotChunk {
+        stream: 1,
+        term: Term(0),
+        offset,
+        bytes: vec![0].into(),
+        crc: crc32c::crc32c(&vec![0; offset as usize + 1]),
+        done: offset + 1 == size,
+    };
+    member.step(peer(3, chunk));
+}
+
+#[test]
+fn the_log_is_dropped_only_if_that_leaves_space_for_twice_the_snapshot() {
+    let log = with_log(false)
+        .node()
+        .raft()
+        .log()
+        .bytes_between(Index(0), Index(5));
+    for fitted in [0, 10] {
+        let largest = (fitted + log) / 2;
+        for size in [largest, largest + 1, 10 * largest] {
+            let mut member = with_log(false);
+            member.host().staging_room = fitted as usize;
+            verify(&mut member, &[2, 3], 5);
+            member.begin_snapshot(3, 0, entry(5));
+            let mut sent = 0;
+            while member.progress().phase == RepairPhase::Fetching {
+                assert_eq!(last_acknowledged(&member), sent);
+                send_byte(&mut member, sent, size);
+                sent += 1;
+            }
+            assert_eq!(
+                sent,
+                size.min(largest + 1),
+                "counting ends once the result is known"
+            );
+            assert_eq!(member.progress().obstacle, Some(RepairObstacle::NoSpace));
+            assert!(member.host().staging.is_none() && member.ops.is_empty());
+
+            member.pass(T);
+            verify(&mut member, &[2, 3], 5);
+            let first = Index(if size == largest { 6 } else { 1 });
+            assert_eq!(member.node().status().first, first, "{size} {fitted}");
+        }
+    }
+}
+
+#[test]
+fn a_log_is_dropped_for_a_rebuild_only_if_it_is_as_large_as_the_snapshot() {
+    let log = with_log(false)
+        .node()
+        .raft()
+        .log()
+        .bytes_between(Index(0), Index(5));
+    for (size, first) in [(log, 6), (log + 1, 1)] {
+        let mut member = with_log(false);
+        verify(&mut member, &[2, 3], 5);
+        member.begin_snapshot(3, 0, entry(5));
+        (0..size).for_each(|offset| send_byte(&mut member, offset, size));
+        member.tell(RepairEvent::NoSpace);
+        member.pass(T);
+        verify(&mut member, &[2, 3], 5);
+        assert_eq!(member.node().status().first, Index(first));
+    }
+}
+
+/// With two voters, for example, the log is never dropped.
+#[test]
+fn a_pause_follows_a_round_that_could_not_drop_the_log() {
+    let mut member = with_log(false);
+    for (stream, pauses) in [(1, false), (2, true)] {
+        verify(&mut member, &[3], 5);
+        let round = member.round;
+        member.begin_snapshot(3, 0, entry(5));
+        member.step(Event::StageFailed { stream });
+        member.step(peer(3, empty_chunk(1, Term(0))));
+        assert_eq!(member.round == round, pauses);
+    }
+}
+
 #[test]
 fn a_waiting_repair_keeps_its_log() {
     for space in [Space::Ok, Space::Low, Space::Out] {
@@ -159,10 +258,11 @@ fn the_log_is_dropped_only_if_a_snapshot_did_not_fit_and_a_quorum_has_its_entrie
         member.set_source(3, case.ends_with("copy").then_some(2));
         verify(&mut member, &[2, 3], 5);
         member.begin_snapshot(3, 0, entry(5));
-        if case != "fits" {
-            member.step(Event::StageFailed { stream: 1 });
+        if case == "fits" {
+            member.reports("ii");
+        } else {
+            overflow(&mut member);
         }
-        member.reports("ii");
         member.pass(T);
         assert_eq!(member.node().status().first, Index(1), "the reports are old");
 
@@ -183,8 +283,7 @@ fn the_log_is_not_dropped_for_an_attempt_that_failed_before_a_wait() {
         let mut member = with_log(false);
         verify(&mut member, &[2, 3], 5);
         member.begin_snapshot(3, 0, entry(5));
-        member.step(Event::StageFailed { stream: 1 });
-        member.reports("ii");
+        overflow(&mut member);
         if waits_for_voters {
             member.pass(6 * T);
         } else {

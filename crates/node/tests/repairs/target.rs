@@ -210,6 +210,7 @@ fn a_lack_of_space_for_the_snapshot_is_reported_until_one_fits() {
     member.step(Event::StageFailed { stream: 9 });
     assert_eq!(member.progress().obstacle, None, "that was another transfer");
     member.step(Event::StageFailed { stream: 1 });
+    assert_eq!(member.progress().obstacle, Some(NoSpace));
     member.reports("-i");
     member.pass(T);
     member.reports("ii");

@@ -165,9 +165,10 @@ impl Cluster<'_> {
             return Some(Excuse::DeletedFiles);
         }
         let blocked = "cannot rebuild its state yet: its disk is full";
-        let is_waiting = |since: Duration| {
+        let has_ended = |since: Duration| {
             let rebuilt = machine.volume.named_after("store", since);
-            (since..rebuilt.unwrap_or(Duration::MAX)).contains(&erased.at)
+            rebuilt
+                .is_some_and(|at| (since..at).contains(&erased.at) && !machine.volume.was_resized(since..=at))
         };
         let shortages = self.world.journal.times(&machine.label, blocked);
         let has_all = |voter: &&Rc<Machine>| {
@@ -175,7 +176,7 @@ impl Cluster<'_> {
             disks.any(|(disk, writes)| *disk == voter.volume && lost.is_subset(writes))
         };
         let is_on_majority = 2 * self.voters().iter().filter(has_all).count() > self.voters().len();
-        (shortages.into_iter().any(is_waiting) && is_on_majority).then_some(Excuse::NoSpaceForBoth)
+        (shortages.into_iter().any(has_ended) && is_on_majority).then_some(Excuse::NoSpaceForBoth)
     }
 
     /// Whether a member whose disk a fault has filled has begun to refuse clients since then.
@@ -563,19 +564,22 @@ mod tests {
     }
 
     #[test]
-    fn a_dropped_log_is_excused_only_if_a_snapshot_did_not_fit_and_a_majority_had_its_writes() {
-        for (did_fit, copies, expected) in [
-            (false, 2, Some(Excuse::NoSpaceForBoth)),
-            (true, 2, None),
-            (false, 1, None),
+    fn a_dropped_log_is_excused_only_if_that_ended_a_shortage_and_a_majority_had_its_writes() {
+        for (case, expected) in [
+            ("helped", Some(Excuse::NoSpaceForBoth)),
+            ("no shortage", None),
+            ("one copy", None),
+            ("not rebuilt", None),
+            ("enlarged", None),
         ] {
             let run = World::run(0, async |world| {
                 let cluster = Cluster::new(world, machines(world, HOME, VOTERS, &Flags::default()));
                 let (machine, lost) = (&cluster.members[0], Markers::from([1, 2]));
-                if !did_fit {
+                if case != "no shortage" {
                     let blocked = "cannot rebuild its state yet: its disk is full";
                     world.journal.log(&machine.label, blocked);
                 }
+                let copies = if case == "one copy" { 1 } else { 2 };
                 let writes = |other| if other <= copies { lost.clone() } else { [1].into() };
                 let erased = Erased {
                     file: "wal-0000000000000001".into(),
@@ -585,9 +589,16 @@ mod tests {
                         .into(),
                     ..Erased::default()
                 };
+                tokio::time::sleep(Duration::from_secs(1)).await;
+                if case == "enlarged" {
+                    machine.volume.fill(None);
+                }
+                if case != "not rebuilt" {
+                    machine.volume.note_name("store");
+                }
                 Ok(cluster.why_truncated(machine, &erased, &lost))
             });
-            assert_eq!(run.result, Ok(expected), "{did_fit} {copies}");
+            assert_eq!(run.result, Ok(expected), "{case}");
         }
     }
 

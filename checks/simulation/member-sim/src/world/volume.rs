@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
-use std::ops::{Deref, DerefMut};
+use std::ops::{Deref, DerefMut, RangeInclusive};
 use std::path::{Component, Path};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::Duration;
@@ -81,6 +81,8 @@ pub(super) struct Medium {
     /// When a process gave which name to a file.
     pub named: Vec<(Duration, String)>,
     pub erased: Vec<Erased>,
+    /// When the capacity was set.
+    resized: Vec<Duration>,
     pub journal: Arc<Journal>,
     /// All disks of the world.
     all: Weak<Mutex<Vec<Volume>>>,
@@ -179,6 +181,7 @@ impl Volume {
             countdown: None,
             named: Vec::new(),
             erased: Vec::new(),
+            resized: Vec::new(),
             journal,
             all,
             rng,
@@ -239,6 +242,12 @@ impl Volume {
     pub fn fill(&self, free: Option<u64>) {
         let mut medium = self.medium();
         medium.capacity = free.map_or(CAPACITY, |free| medium.size(ROOT) + free);
+        let now = medium.journal.now();
+        medium.resized.push(now);
+    }
+
+    pub fn was_resized(&self, during: RangeInclusive<Duration>) -> bool {
+        self.medium().resized.iter().any(|at| during.contains(at))
     }
 
     pub fn is_filled(&self) -> bool {
@@ -258,6 +267,14 @@ impl Volume {
     /// The writes that some file has.
     pub fn markers(&self) -> Markers {
         self.medium().markers()
+    }
+
+    /// Records that a process has given this name to a file.
+    #[cfg(test)]
+    pub fn note_name(&self, name: &str) {
+        let mut medium = self.medium();
+        let now = medium.journal.now();
+        medium.named.push((now, name.into()));
     }
 
     /// When a process first gave this name to a file, after `since`.

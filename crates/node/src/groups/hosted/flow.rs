@@ -25,7 +25,7 @@ use crate::node::Node;
 /// The entries that may be applied while one job runs, as a multiple of the limit.
 const JOB_FACTOR: u64 = 8;
 /// The entries that the log keeps for a follower that catches up, likewise. The size of its snapshot is added.
-/// A leader without a healthy majority appends as many.
+/// This is also the limit of [`Flow::degraded_bytes`].
 const RETENTION_FACTOR: u64 = 16;
 /// A follower that makes no progress for this many election timeouts is no longer waited for.
 const GIVE_UP: Nanos = 60;
