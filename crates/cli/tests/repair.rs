@@ -218,9 +218,12 @@ async fn a_scrub_through_the_damaged_member_does_not_report_an_overload() {
     put_value(&cluster.servers).await;
     let damaged = (cluster.leader().await + 1) % 3;
     cluster.servers[(damaged + 1) % 3].kill();
-    flip(&cluster.servers[damaged]);
-    let text = run("scrub", &cluster.servers[damaged]).1;
-    says(&text, &["DAMAGED"]);
+    let server = &cluster.servers[damaged];
+    flip(server);
+    says(&run("scrub", server).1, &["DAMAGED"]);
+    until_reported(server, server, |it| it["state"] == "waiting").await;
+    let text = run("scrub", server).1;
+    says(&text, &["is under repair"]);
     assert!(!text.contains("requests"), "{text}");
 }
 
