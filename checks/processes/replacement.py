@@ -80,11 +80,11 @@ class Replacement:
             self.cluster.wait(f"{self.new.name} instead of {self.old.name}", self.is_done)
         except Failed as failed:
             raise Failed(f"{failed}: {self.said()[-2000:]}") from None
-        if self.dead:
-            self.old.start()
         if self.dead and "--auto-rejoin" in self.old.command:
             self.expect_waiting()
         else:
+            if self.dead:
+                self.old.start()
             code = self.old.wait_for_end()
             if not self.old.was_removed():
                 raise Failed(f"{self.old.name}, which was removed, has ended with {code}: {self.old.log_tail()}")
@@ -96,6 +96,7 @@ class Replacement:
         """With automatic rejoin, a member that was removed while it was down waits to be added again. It must not add itself."""
         old, cluster = self.old, self.cluster
         old.judge.explain("removed-while-down")
+        old.start()
         old.wait_until("the cluster's refusal", lambda: NOT_ADDED in old.log_text(old.began_at))
         if cluster.probe(old, "/livez") is None or cluster.probe(old, "/readyz") is not None:
             raise Failed(f"{old.name}, which was removed, must be live and not ready: {old.log_tail()}")

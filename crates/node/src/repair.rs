@@ -67,6 +67,9 @@ pub struct RepairSetup {
     pub damage: Option<Damage>,
     /// The result of [`staging::staged`](crate::staging::staged).
     pub staged: Option<LogId>,
+    /// The state machine receives a snapshot directly into its new state, so that nothing is stored twice.
+    #[doc(hidden)]
+    pub has_sink: bool,
 }
 
 impl RepairSetup {
@@ -78,6 +81,7 @@ impl RepairSetup {
             epoch,
             damage: None,
             staged: None,
+            has_sink: false,
         }
     }
 }

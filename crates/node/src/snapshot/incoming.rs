@@ -35,7 +35,7 @@ struct Transfer {
     /// Bytes given to the staging file so far, and their checksum.
     received: u64,
     crc: u32,
-    /// Bytes that are durable in the staging file.
+    /// Bytes that are acknowledged. Unless the disk was full, they are durable in the staging file.
     staged: u64,
     /// A sync is under way. The next one covers all that is written meanwhile.
     syncing: bool,
@@ -204,6 +204,10 @@ impl Incoming {
         if self.is_file_in_use() {
             reached!("node.take_snapshot.while_installing");
             return; // The sender will ask again.
+        }
+        if self.pull().is_some_and(|pull| pull.fitted.is_some()) {
+            // The leader's attempts would not fit either, and could interrupt every count.
+            return;
         }
         if !id.is_pull() && id.meta.last.index <= raft.commit() {
             reached!("node.take_snapshot.has_it");

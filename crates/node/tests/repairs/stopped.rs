@@ -10,7 +10,7 @@ use quorate_raft::{Body, Message, Priority};
 use super::script::{Script, T, entry, inspect, ready};
 use super::setup;
 use crate::common::snapshots::{one_behind, small};
-use crate::common::{Cluster, Outcome, empty_chunk, peer};
+use crate::common::{Cluster, Outcome, peer};
 
 fn assert_refuses_requests(cluster: &mut Cluster) {
     for token in [cluster.propose(1, "x"), cluster.read(1, true)] {
@@ -145,13 +145,13 @@ fn verify(member: &mut Script, voters: &[u64], last: u64) {
     assert_eq!(member.progress().phase, RepairPhase::Fetching);
 }
 
-/// The empty snapshot of member 3 does not fit.
-fn overflow(member: &mut Script) {
-    member.step(Event::StageFailed { stream: 1 });
-    member.step(peer(3, empty_chunk(1, Term(0))));
+/// The bytes of the entries that `with_log` commits.
+fn log_bytes() -> u64 {
+    let mut member = with_log(false);
+    member.node().raft().log().bytes_between(Index(0), Index(5))
 }
 
-/// Member 3 sends the next byte of a snapshot of zeros.
+/// The source sends the next byte of a snapshot of zeros.
 fn send_byte(member: &mut Script, offset: u64, size: u64) {
     let chunk = PeerMessage::SnapshotChunk {
         stream: 1,
@@ -161,57 +161,103 @@ fn send_byte(member: &mut Script, offset: u64, size: u64) {
         crc: crc32c::crc32c(&vec![0; offset as usize + 1]),
         done: offset + 1 == size,
     };
-    member.step(peer(3, chunk));
+    member.step(peer(member.progress().source.unwrap().0, chunk));
+}
+
+/// Runs a round in which the source sends a snapshot for as long as the member takes it. Returns the bytes sent.
+fn attempt(member: &mut Script, voters: &[u64], size: u64) -> u64 {
+    verify(member, voters, 5);
+    member.begin_snapshot(member.progress().source.unwrap().0, 0, entry(5));
+    let mut sent = 0;
+    while member.progress().phase == RepairPhase::Fetching {
+        assert_eq!(last_acknowledged(member), sent);
+        send_byte(member, sent, size);
+        sent += 1;
+    }
+    sent
+}
+
+/// A small snapshot fails twice, after which the next round may drop the log.
+fn overflow(member: &mut Script) {
+    member.host().staging_room = 0;
+    assert_eq!([0, 1].map(|_| attempt(member, &[2, 3], 3)), [3, 1]);
 }
 
 #[test]
-fn the_log_is_dropped_only_if_that_leaves_space_for_twice_the_snapshot() {
-    let log = with_log(false)
-        .node()
-        .raft()
-        .log()
-        .bytes_between(Index(0), Index(5));
-    for fitted in [0, 10] {
-        let largest = (fitted + log) / 2;
+fn the_log_is_dropped_only_if_that_makes_enough_space() {
+    for (has_sink, fitted) in [(false, 0), (false, 10), (true, 10)] {
+        let largest = (fitted + log_bytes()) / if has_sink { 1 } else { 2 };
         for size in [largest, largest + 1, 10 * largest] {
-            let mut member = with_log(false);
+            let mut setup = setup();
+            setup.has_sink = has_sink;
+            let mut member = Script::with(3, Some(setup), |_| {}).damaged(Corrupt);
+            member.commit(5);
             member.host().staging_room = fitted as usize;
-            verify(&mut member, &[2, 3], 5);
-            member.begin_snapshot(3, 0, entry(5));
-            let mut sent = 0;
-            while member.progress().phase == RepairPhase::Fetching {
-                assert_eq!(last_acknowledged(&member), sent);
-                send_byte(&mut member, sent, size);
-                sent += 1;
-            }
+            let counted = attempt(&mut member, &[2, 3], size);
             assert_eq!(
-                sent,
+                counted,
                 size.min(largest + 1),
                 "counting ends once the result is known"
             );
             assert_eq!(member.progress().obstacle, Some(RepairObstacle::NoSpace));
             assert!(member.host().staging.is_none() && member.ops.is_empty());
 
-            member.pass(T);
-            verify(&mut member, &[2, 3], 5);
-            let first = Index(if size == largest { 6 } else { 1 });
-            assert_eq!(member.node().status().first, first, "{size} {fitted}");
+            for first in [1, if size == largest { 6 } else { 1 }] {
+                member.pass(T);
+                attempt(&mut member, &[2, 3], size);
+                assert_eq!(member.node().status().first, Index(first), "{size} {fitted}");
+            }
         }
     }
 }
 
 #[test]
+fn the_disk_is_tried_again_after_a_count() {
+    for (room, outcome) in [(usize::MAX, RepairPhase::Rebuilding), (0, RepairPhase::Comparing)] {
+        // The log is too small without the space that the first attempt has found.
+        let (mut member, size) = (with_log(false), log_bytes() / 2 + 1);
+        member.host().staging_room = 10;
+        assert_eq!(attempt(&mut member, &[2, 3], size), size);
+        member.host().staging_room = room;
+        attempt(&mut member, &[2, 3], size);
+        assert_eq!(member.progress().phase, outcome);
+        if room == 0 {
+            member.pass(T);
+            verify(&mut member, &[2, 3], 5);
+        }
+        assert_eq!(member.node().status().first, Index(1));
+    }
+}
+
+#[test]
+fn a_snapshot_from_the_leader_does_not_interrupt_a_count() {
+    let mut member = with_log(false);
+    member.host().staging_room = 0;
+    verify(&mut member, &[2, 3], 5);
+    member.begin_snapshot(3, 0, entry(5));
+    send_byte(&mut member, 0, 3);
+    member.begin_snapshot(2, 1, entry(9));
+    send_byte(&mut member, 1, 3);
+    assert_eq!(member.progress().bytes, 2);
+}
+
+#[test]
+fn one_of_two_voters_counts_no_snapshot() {
+    let mut member = Script::new(2).damaged(Corrupt);
+    member.commit(5);
+    member.host().staging_room = 0;
+    member.reports("i");
+    member.receive(2, RepairMessage::Report(member.round, ready(5, 7)));
+    member.begin_snapshot(2, 0, entry(5));
+    send_byte(&mut member, 0, 3);
+    assert_eq!(member.progress().phase, RepairPhase::Comparing);
+}
+
+#[test]
 fn a_log_is_dropped_for_a_rebuild_only_if_it_is_as_large_as_the_snapshot() {
-    let log = with_log(false)
-        .node()
-        .raft()
-        .log()
-        .bytes_between(Index(0), Index(5));
-    for (size, first) in [(log, 6), (log + 1, 1)] {
+    for (size, first) in [(log_bytes(), 6), (log_bytes() + 1, 1)] {
         let mut member = with_log(false);
-        verify(&mut member, &[2, 3], 5);
-        member.begin_snapshot(3, 0, entry(5));
-        (0..size).for_each(|offset| send_byte(&mut member, offset, size));
+        attempt(&mut member, &[2, 3], size);
         member.tell(RepairEvent::NoSpace);
         member.pass(T);
         verify(&mut member, &[2, 3], 5);
@@ -219,18 +265,16 @@ fn a_log_is_dropped_for_a_rebuild_only_if_it_is_as_large_as_the_snapshot() {
     }
 }
 
-/// With two voters, for example, the log is never dropped.
 #[test]
 fn a_pause_follows_a_round_that_could_not_drop_the_log() {
     let mut member = with_log(false);
-    for (stream, pauses) in [(1, false), (2, true)] {
-        verify(&mut member, &[3], 5);
-        let round = member.round;
-        member.begin_snapshot(3, 0, entry(5));
-        member.step(Event::StageFailed { stream });
-        member.step(peer(3, empty_chunk(1, Term(0))));
-        assert_eq!(member.round == round, pauses);
-    }
+    overflow(&mut member);
+    assert_eq!(attempt(&mut member, &[3], 3), 1);
+    let round = member.round;
+    member.step(Event::Wake);
+    assert_eq!(member.round, round);
+    member.pass(T);
+    assert_ne!(member.round, round);
 }
 
 #[test]
@@ -256,9 +300,9 @@ fn the_log_is_dropped_only_if_a_snapshot_did_not_fit_and_a_quorum_has_its_entrie
     ] {
         let mut member = with_log(case.starts_with("disputed"));
         member.set_source(3, case.ends_with("copy").then_some(2));
-        verify(&mut member, &[2, 3], 5);
-        member.begin_snapshot(3, 0, entry(5));
         if case == "fits" {
+            verify(&mut member, &[2, 3], 5);
+            member.begin_snapshot(3, 0, entry(5));
             member.reports("ii");
         } else {
             overflow(&mut member);
@@ -281,8 +325,6 @@ fn the_log_is_dropped_only_if_a_snapshot_did_not_fit_and_a_quorum_has_its_entrie
 fn the_log_is_not_dropped_for_an_attempt_that_failed_before_a_wait() {
     for waits_for_voters in [false, true] {
         let mut member = with_log(false);
-        verify(&mut member, &[2, 3], 5);
-        member.begin_snapshot(3, 0, entry(5));
         overflow(&mut member);
         if waits_for_voters {
             member.pass(6 * T);

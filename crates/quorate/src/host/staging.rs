@@ -57,7 +57,7 @@ impl Staging {
         Staging(self.0.with_sink(sink))
     }
 
-    /// Carries out one operation. A full disk ends the transfer, and the event tells the node. Any other
+    /// Carries out one operation. A full disk ends the staging, and the event tells the node. Any other
     /// error is final.
     pub(crate) fn carry_out(&mut self, op: StageOp) -> Result<Option<Event>, String> {
         let resumes = matches!(op, StageOp::Resume { .. });

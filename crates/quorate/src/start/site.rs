@@ -145,7 +145,10 @@ impl Site {
             let opened = { machine_disk }
                 .setup(&|name| config.data_dir.join(name), limit)
                 .and_then(|setup| {
-                    setup.into_iter().for_each(|setup| stored.enable_repair(setup));
+                    if let Some(mut setup) = setup {
+                        setup.has_sink = machine.snapshot_sink().is_some();
+                        stored.enable_repair(setup);
+                    }
                     open_node(&config, tuning, &disk, stored, machine)
                 });
             (opened.map(Box::new), lock)
