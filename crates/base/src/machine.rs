@@ -211,7 +211,7 @@ pub trait StateMachine: Send + 'static {
         self.snapshot()
     }
 
-    /// Takes the bulk of incoming snapshots, which then need not be staged. The driver may ask once, at the start.
+    /// Takes the bulk of incoming snapshots, which then need not be staged. The driver asks only at the start.
     #[doc(hidden)]
     fn snapshot_sink(&self) -> Option<Box<dyn SnapshotSink>> {
         None

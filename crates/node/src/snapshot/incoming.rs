@@ -205,13 +205,13 @@ impl Incoming {
             reached!("node.take_snapshot.while_installing");
             return; // The sender will ask again.
         }
-        if self.pull().is_some_and(|pull| pull.fitted.is_some()) {
-            // The leader's attempts would not fit either, and could interrupt every count.
-            return;
-        }
         if !id.is_pull() && id.meta.last.index <= raft.commit() {
             reached!("node.take_snapshot.has_it");
             return ack(id.from, id.stream, 0, SnapshotOutcome::Done, out);
+        }
+        if self.pull().is_some_and(|pull| pull.fitted.is_some()) {
+            // The leader's attempts would not fit either, and could interrupt every count.
+            return;
         }
         let (mut received, mut crc) = (0, 0);
         if let Some(leftover) = &mut self.leftover

@@ -239,6 +239,21 @@ fn a_snapshot_from_the_leader_does_not_interrupt_a_count() {
     member.begin_snapshot(2, 1, entry(9));
     send_byte(&mut member, 1, 3);
     assert_eq!(member.progress().bytes, 2);
+    member.begin_snapshot(2, 1, entry(4));
+    let (stream, len, outcome) = (1, 0, SnapshotOutcome::Done);
+    let answer = member.frames.try_iter().last();
+    assert_eq!(answer, Some(PeerMessage::SnapshotAck { stream, len, outcome }));
+}
+
+#[test]
+fn a_count_is_repeated_after_a_failed_comparison() {
+    let mut member = with_log(false);
+    member.host().staging_room = 0;
+    attempt(&mut member, &[2, 3], 3);
+    member.reports("ii");
+    member.reports("dd");
+    member.pass(T);
+    assert_eq!(attempt(&mut member, &[2, 3], 3), 3);
 }
 
 #[test]
