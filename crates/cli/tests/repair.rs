@@ -5,6 +5,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::time::Instant;
 
+use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
 use crate::common::load::{Fate, Load, Write, check_stores};
@@ -214,16 +215,15 @@ async fn a_leader_repairs_each_kind_of_damage_until_it_reaches_its_limit() {
 
 #[tokio::test]
 async fn a_scrub_through_the_damaged_member_does_not_report_an_overload() {
-    let mut cluster = Cluster::start("repair-scrub", 3, &[]).await;
+    let cluster = Cluster::start("repair-scrub", 3, &[]).await;
     put_value(&cluster.servers).await;
     let damaged = (cluster.leader().await + 1) % 3;
-    cluster.servers[(damaged + 1) % 3].kill();
-    let server = &cluster.servers[damaged];
-    flip(server);
-    says(&run("scrub", server).1, &["DAMAGED"]);
-    until_reported(server, server, |it| it["state"] == "waiting").await;
-    let text = run("scrub", server).1;
-    says(&text, &["is under repair"]);
+    // The scrub waits for this member before it compares keys, so the repair begins first, and cannot end.
+    let paused = Pid::from_raw(cluster.servers[(damaged + 1) % 3].pid() as i32).unwrap();
+    kill_process(paused, Signal::STOP).unwrap();
+    flip(&cluster.servers[damaged]);
+    let text = run("scrub", &cluster.servers[damaged]).1;
+    says(&text, &["DAMAGED", "is under repair"]);
     assert!(!text.contains("requests"), "{text}");
 }
 
