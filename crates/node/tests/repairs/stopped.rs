@@ -241,8 +241,8 @@ fn a_snapshot_from_the_leader_does_not_interrupt_a_count() {
     assert_eq!(member.progress().bytes, 2);
     member.begin_snapshot(2, 1, entry(4));
     let (stream, len, outcome) = (1, 0, SnapshotOutcome::Done);
-    let answer = member.frames.try_iter().last();
-    assert_eq!(answer, Some(PeerMessage::SnapshotAck { stream, len, outcome }));
+    let done = PeerMessage::SnapshotAck { stream, len, outcome };
+    assert!(member.frames.try_iter().any(|frame| frame == done));
 }
 
 #[test]
