@@ -5,7 +5,6 @@ mod records;
 mod targets;
 
 use std::collections::HashSet;
-use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -52,9 +51,7 @@ impl Frontend {
             let mut reply = Packet::new_reply(u16::from_be_bytes([header[0], header[1]]));
             // One question, and perhaps EDNS. The parser would allocate for any counts.
             let has_one_question = matches!(header[4..], [0, 1, 0, 0, 0, 0, 0, 0 | 1]);
-            let mut known = message.to_vec();
-            let codes = replace_unknown_codes(&mut known);
-            let Some(query) = has_one_question.then(|| Packet::parse(&known).ok()).flatten() else {
+            let Some(query) = has_one_question.then(|| Packet::parse(message).ok()).flatten() else {
                 *reply.rcode_mut() = RCODE::FormatError;
                 return reply.build_bytes_vec().ok();
             };
@@ -67,6 +64,7 @@ impl Frontend {
                 opt_codes: Vec::new(),
                 udp_packet_size: OWN_UDP_BYTES,
                 version: 0,
+                flags: 0,
             });
             let max_bytes = match transport {
                 Transport::Udp => query
@@ -90,12 +88,7 @@ impl Frontend {
                         .then(|| records::authority(&self.options.domain)),
                 );
             }
-            let mut response = fit(reply, &answers, max_bytes.into(), transport)?;
-            // The question is in the same place in both messages.
-            if let Some(codes) = codes {
-                response.get_mut(codes.clone())?.copy_from_slice(&message[codes]);
-            }
-            Some(response)
+            fit(reply, &answers, max_bytes.into(), transport)
         })
     }
 
@@ -206,27 +199,6 @@ impl Frontend {
         answers.retain(|(record, _)| record.match_qtype(question.qtype));
         Ok(answers)
     }
-}
-
-/// The parser refuses a type or class that it does not know. Gives the question ones that no record has instead, and
-/// returns their position.
-fn replace_unknown_codes(message: &mut [u8]) -> Option<Range<usize>> {
-    let mut at = 12;
-    // A pointer would make the name longer in the response.
-    while let length @ 1.. = *message.get(at).filter(|length| **length < 64)? {
-        at += 1 + usize::from(length);
-    }
-    let position = at + 1..at + 5;
-    let ([kind, class], []) = message.get_mut(position.clone())?.as_chunks_mut::<2>() else {
-        unreachable!("these are four bytes");
-    };
-    if QTYPE::try_from(u16::from_be_bytes(*kind)).is_err() {
-        *kind = u16::from(TYPE::NULL).to_be_bytes();
-    }
-    if QCLASS::try_from(u16::from_be_bytes(*class)).is_err() {
-        *class = (CLASS::CH as u16).to_be_bytes();
-    }
-    Some(position)
 }
 
 /// Encodes a reply with as many answers as fit.

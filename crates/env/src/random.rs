@@ -18,7 +18,7 @@ pub fn random_bytes<const N: usize>() -> io::Result<[u8; N]> {
         return Ok(std::array::from_fn(|_| process.random() as u8));
     }
     let mut bytes = [0; N];
-    getrandom::getrandom(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
+    getrandom::fill(&mut bytes).map_err(|error| io::Error::other(error.to_string()))?;
     Ok(bytes)
 }
 

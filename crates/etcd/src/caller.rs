@@ -84,7 +84,7 @@ mod tests {
     fn caller(headers: &[(&'static str, &str)]) -> Caller {
         let mut metadata = HeaderMap::new();
         for (name, value) in headers {
-            metadata.append(*name, value.parse().unwrap());
+            metadata.append(*name, value.as_bytes().try_into().unwrap());
         }
         from_metadata(&metadata, None)
     }

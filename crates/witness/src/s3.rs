@@ -26,7 +26,7 @@ pub enum SettingError {
     Url { name: String, value: String },
     #[error("{name}={value:?} is not a valid region")]
     Region { name: String, value: String },
-    #[error("{0} contains a line break or another control character")]
+    #[error("{0} contains a line break or another character that is not allowed")]
     Header(String),
     #[error("{CA_BUNDLE}: cannot read {}: {source}", path.display())]
     UnreadableBundle { path: PathBuf, source: std::io::Error },
@@ -126,7 +126,11 @@ fn check(key: Key, name: &str, value: &str) -> Result<(), SettingError> {
         Key::Region | Key::DefaultRegion if !is_name(value) => {
             Err(SettingError::Region { name, value: text })
         }
-        Key::AccessKeyId | Key::SecretAccessKey | Key::Token if HeaderValue::from_str(value).is_err() => {
+        Key::AccessKeyId | Key::Token if HeaderValue::from_str(value).is_err() => {
+            Err(SettingError::Header(name))
+        }
+        // The secret is not sent, so it need not be ASCII.
+        Key::SecretAccessKey if HeaderValue::from_bytes(value.as_bytes()).is_err() => {
             Err(SettingError::Header(name))
         }
         _ => Ok(()),
@@ -167,6 +171,7 @@ mod tests {
     fn invalid_settings_are_refused_by_name() {
         let endpoint = "http://127.0.0.1:1";
         assert!(client(endpoint, &[("AWS_REGION", "eu-central-1")]).is_ok());
+        assert!(client(endpoint, &[("AWS_SECRET_ACCESS_KEY", "sécret")]).is_ok());
         for (name, value) in [
             ("AWS_ENDPOINT", "127.0.0.1:9000"),
             ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000 "),
@@ -174,6 +179,8 @@ mod tests {
             ("AWS_ENDPOINT", "http:/127.0.0.1"),
             ("AWS_REGION", "eu central"),
             ("AWS_ACCESS_KEY_ID", "secret\n"),
+            ("AWS_ACCESS_KEY_ID", "secreté"),
+            ("AWS_SECRET_ACCESS_KEY", "secret\n"),
             ("AWS_SESSION_TOKEN", "secret\r"),
             ("AWS_CA_BUNDLE", "/nonexistent/bundle.pem"),
             ("AWS_CA_BUNDLE", "Cargo.toml"),

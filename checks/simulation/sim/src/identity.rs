@@ -60,11 +60,8 @@ impl Identity {
         };
         let mut bytes = vec![0; file.len()? as usize];
         file.read_at(0, &mut bytes)?;
-        let words = bytes.chunks_exact(8).map(|word| {
-            let word = word.try_into().expect("chunks of eight");
-            u64::from_le_bytes(word)
-        });
-        let words: Vec<u64> = words.collect();
+        let words = bytes.as_chunks().0.iter().copied();
+        let words: Vec<u64> = words.map(u64::from_le_bytes).collect();
         let [cluster, incarnation, boot, nonces @ ..] = &words[..] else {
             return Err(io::Error::other("the identity is cut short"));
         };

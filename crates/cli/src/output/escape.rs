@@ -7,17 +7,13 @@
 use std::ffi::OsStr;
 use std::fmt::Write;
 
-/// Whether a character shows, or is a plain blank.
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
+
+/// Whether a character shows, or is a plain blank, as Go's `unicode.IsPrint` defines it.
 pub fn is_printable(c: char) -> bool {
-    if c.is_ascii() {
-        return !c.is_control();
-    }
-    // The standard library knows which characters show: `escape_debug` escapes all others. It also escapes an
-    // accent at the beginning of a text, so there is a letter before it.
-    let mut text = *b"a\0\0\0\0";
-    let length = 1 + c.encode_utf8(&mut text[1..]).len();
-    let text = std::str::from_utf8(&text[..length]).expect("two characters");
-    text.escape_debug().nth(1) == Some(c)
+    let hidden = GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator);
+    c == ' ' || !hidden.contains(CodePointMapData::<GeneralCategory>::new().get(c))
 }
 
 /// Whether a terminal may receive the character unescaped.

@@ -40,7 +40,7 @@ impl Agent {
         let url = format!("{}/v1/agent/{path}", self.url.trim_end_matches('/'));
         let mut request = self.client.request(method, url).body(body);
         if let Some(token) = &self.token {
-            request = request.header("X-Consul-Token", token);
+            request = request.header("X-Consul-Token", token.as_bytes());
         }
         request
             .send()

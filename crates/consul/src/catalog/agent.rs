@@ -265,7 +265,7 @@ pub(crate) async fn service(request: &Request, id: &[u8]) -> Result<Response, Er
         .ok_or_else(|| Error::NotFound(format!("unknown service ID: {id}")))?;
     let mut response = request.json(&ServiceJson::of_agent(&service));
     // Consul's body has no node, but a client needs it for `?node=`.
-    if let Ok(node) = HeaderValue::try_from(node) {
+    if let Ok(node) = HeaderValue::from_bytes(node.as_bytes()) {
         response.headers_mut().insert("x-quorate-node", node);
     }
     Ok(response)

@@ -34,7 +34,8 @@ pub(super) fn request(url: &Url, probe: &Probe) -> Result<Request<String>, Failu
         .method(&probe.method[..])
         .uri(&url[Position::BeforePath..Position::AfterQuery]);
     for header in &probe.headers {
-        request = request.header(&header.name, &header.value);
+        // Like Consul, this allows values outside ASCII, which `http` accepts only as bytes.
+        request = request.header(&header.name, header.value.as_bytes());
     }
     let login = (!url.username().is_empty()).then(|| {
         let pair = format!("{}:{}", url.username(), url.password().unwrap_or_default());

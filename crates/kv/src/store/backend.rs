@@ -19,7 +19,7 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 use quorate_base::DiskFile;
 use quorate_base::disk::is_full;
 use quorate_marks::reached;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::store::checked::{ChecksummedFile, damage_error};
 use crate::store::first_damage::FirstDamage;
@@ -357,21 +357,21 @@ fn pieces(offset: u64, len: usize) -> impl Iterator<Item = (u64, usize, std::ops
 }
 
 impl StorageBackend for Backend {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         match &*self.shared() {
             Some(deferred) => Ok(deferred.len),
-            None => self.file.len(),
+            None => Ok(self.file.len()?),
         }
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         match &*self.shared() {
-            Some(deferred) => deferred.read(&*self.file, offset, out),
-            None => self.file.read_at(offset, out),
+            Some(deferred) => Ok(deferred.read(&*self.file, offset, out)?),
+            None => Ok(self.file.read_at(offset, out)?),
         }
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let later = |deferred: &mut Deferred| {
             deferred.len = len;
             deferred.layers.push(Layer {
@@ -380,14 +380,14 @@ impl StorageBackend for Backend {
             });
             Ok(())
         };
-        self.change(|writer| self.write_or_defer(writer, || self.file.set_len(len), later))
+        Ok(self.change(|writer| self.write_or_defer(writer, || self.file.set_len(len), later))?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.change(|writer| self.sync(writer))
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.change(|writer| self.sync(writer))?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         let direct = || {
             self.file.write_at(offset, data)?;
             self.written.fetch_add(data.len() as u64, Ordering::Relaxed);
@@ -403,7 +403,8 @@ impl StorageBackend for Backend {
                 self.sync(writer)?;
             }
             Ok(())
-        })
+        })?;
+        Ok(())
     }
 }
 

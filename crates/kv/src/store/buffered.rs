@@ -6,12 +6,11 @@
 //! redb may call any method from any thread. Calls that change the file take turns, and reads wait for none of them.
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_marks::reached;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use crate::store::backend::Backend;
 use crate::store::layout::BLOCK;
@@ -53,7 +52,7 @@ impl<B: StorageBackend> Buffered<B> {
         }
     }
 
-    fn write_out(&self, writer: &MutexGuard<'_, ()>) -> io::Result<()> {
+    fn write_out(&self, writer: &MutexGuard<'_, ()>) -> Result<(), BackendError> {
         let mut run = Vec::new();
         while let Some(first) = self.copy_first_run(&mut run) {
             self.write_through(writer, first * BLOCK, &run)?;
@@ -76,7 +75,12 @@ impl<B: StorageBackend> Buffered<B> {
     }
 
     /// Writes to the backend, and then drops the buffered blocks of that range.
-    fn write_through(&self, _writer: &MutexGuard<'_, ()>, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write_through(
+        &self,
+        _writer: &MutexGuard<'_, ()>,
+        offset: u64,
+        data: &[u8],
+    ) -> Result<(), BackendError> {
         self.backend.write(offset, data)?;
         let blocks = offset / BLOCK..(offset + data.len() as u64).div_ceil(BLOCK);
         lock(&self.unwritten)
@@ -98,11 +102,11 @@ fn is_header(offset: u64, len: usize) -> bool {
 }
 
 impl<B: StorageBackend> StorageBackend for Buffered<B> {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.backend.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.traffic.read.fetch_add(out.len() as u64, Relaxed);
         if is_header(offset, out.len()) {
             return self.backend.read(offset, out);
@@ -125,7 +129,7 @@ impl<B: StorageBackend> StorageBackend for Buffered<B> {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.traffic.written.fetch_add(data.len() as u64, Relaxed);
         let writer = lock(&self.writer);
         if is_header(offset, data.len()) || data.len() > MAX_BUFFERED_PAGE {
@@ -139,13 +143,13 @@ impl<B: StorageBackend> StorageBackend for Buffered<B> {
         if is_full { self.write_out(&writer) } else { Ok(()) }
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         let writer = lock(&self.writer);
         self.write_out(&writer)?;
         self.backend.set_len(len)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let writer = lock(&self.writer);
         self.write_out(&writer)?;
         self.backend.sync_data()

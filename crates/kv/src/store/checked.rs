@@ -214,7 +214,7 @@ impl ChecksummedFile {
             rest = behind;
             let sums = self.sums(&blocks)?;
             self.read(place(blocks.start), run)?;
-            for ((block, data), sum) in blocks.zip(run.chunks_exact(BLOCK as usize)).zip(sums) {
+            for ((block, data), sum) in blocks.zip(run.as_chunks::<{ BLOCK as usize }>().0).zip(sums) {
                 if sum_of(self.generation, block, data) != sum {
                     return Ok(Some(place(block)..place(block) + BLOCK));
                 }
@@ -235,7 +235,7 @@ impl ChecksummedFile {
             rest = behind;
             self.file.write_at(place(blocks.start), run)?;
             let (number, slots) = slots(&blocks);
-            let data = blocks.zip(run.chunks_exact(BLOCK as usize));
+            let data = blocks.zip(run.as_chunks::<{ BLOCK as usize }>().0);
             let sums = data.map(|(block, data)| sum_of(self.generation, block, data));
             self.with_group(number, |group| {
                 for (slot, sum) in slots.zip(sums) {
@@ -276,8 +276,8 @@ impl ChecksummedFile {
         let mut bytes = [0; BLOCK as usize];
         self.read(sums_at(number), &mut bytes)?;
         let mut sums = Box::new([0; BLOCK as usize / 4]);
-        for (sum, bytes) in sums.iter_mut().zip(bytes.chunks_exact(4)) {
-            *sum = u32::from_le_bytes(bytes.try_into().expect("four bytes"));
+        for (sum, bytes) in sums.iter_mut().zip(bytes.as_chunks().0) {
+            *sum = u32::from_le_bytes(*bytes);
         }
         // Another thread may have read and changed them meanwhile. Its version counts.
         let mut groups = self.exclusive();

@@ -93,8 +93,8 @@ impl FirstDamage {
                 | LockPoisoned(_)
                 | TableDoesNotExist(_)
                 | TableIsMultimap(_)
-                | TableTypeMismatch { .. }
-                | TypeDefinitionChanged { .. },
+                | TableTypeMismatch(_)
+                | TypeDefinitionChanged(_),
             ) = inner.downcast_ref()
             {
                 self.record(inner);

@@ -18,7 +18,7 @@ use std::ops::Bound;
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
-use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableDatabase, TableHandle};
+use redb::{AccessGuard, ReadOnlyTable, ReadTransaction, ReadableDatabase, ReadableTable, TableHandle};
 use thiserror::Error;
 
 use crate::codec::DecodeError;
@@ -142,12 +142,12 @@ impl View {
         self.damage.guard(|| read().map_err(engine)).map_err(ReadError)
     }
 
-    fn get_raw(&self, table: &RawTable, key: &[u8]) -> Result<Option<Raw>, ReadError> {
+    fn get_raw<'t>(&self, table: &'t RawTable, key: &[u8]) -> Result<Option<Raw<'t>>, ReadError> {
         self.call(|| Ok(table.get(key)?.inspect(check_bounds)))
     }
 
     fn range_raw<R: Row>(&self, bounds: Bounds<&[u8]>) -> Result<RawRange<'_>, ReadError> {
-        let rows = self.call(|| self.table::<R>().range::<&[u8]>(bounds))?;
+        let rows = self.call(|| self.table::<R>().range(bounds))?;
         let after = bounds.0.map(<[u8]>::to_vec);
         Ok(RawRange {
             rows,
@@ -252,17 +252,17 @@ impl View {
 }
 
 /// An encoded key or value in one of redb's pages.
-type Raw = AccessGuard<'static, &'static [u8]>;
+type Raw<'a> = AccessGuard<'a, &'static [u8]>;
 
 /// redb panics on access if a malformed page puts a row outside itself. This makes that happen within [`View::call`].
 #[inline]
-fn check_bounds(raw: &Raw) {
+fn check_bounds(raw: &Raw<'_>) {
     let _ = raw.value();
 }
 
 /// The encoded rows in a range of a table.
 struct RawRange<'a> {
-    rows: redb::Range<'static, &'static [u8], &'static [u8]>,
+    rows: redb::Range<'a, &'static [u8], &'static [u8]>,
     /// The lower bound of the next key.
     after: Bound<Vec<u8>>,
     view: &'a View,
@@ -284,8 +284,8 @@ impl RawRange<'_> {
     }
 }
 
-impl Iterator for RawRange<'_> {
-    type Item = Result<(Raw, Raw), ReadError>;
+impl<'a> Iterator for RawRange<'a> {
+    type Item = Result<(Raw<'a>, Raw<'a>), ReadError>;
 
     #[inline]
     fn next(&mut self) -> Option<Self::Item> {
@@ -309,7 +309,7 @@ struct DiskRange<'a, R> {
 
 /// The encoded value of a row.
 enum Value<'a> {
-    Table(Raw),
+    Table(Raw<'a>),
     Recent(&'a [u8]),
     Scanned(Bytes),
 }

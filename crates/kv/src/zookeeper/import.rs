@@ -171,9 +171,9 @@ pub fn session_password(id: i64) -> [u8; 16] {
     const MULTIPLIER: u64 = 0x5_deec_e66d;
     let mut state = id.cast_unsigned() ^ ZOOKEEPER_SEED ^ MULTIPLIER;
     let mut password = [0; 16];
-    for word in password.chunks_exact_mut(4) {
+    for word in password.as_chunks_mut().0 {
         state = state.wrapping_mul(MULTIPLIER).wrapping_add(11);
-        word.copy_from_slice(&((state >> 16) as u32).to_le_bytes());
+        *word = ((state >> 16) as u32).to_le_bytes();
     }
     password
 }

@@ -56,7 +56,7 @@ impl Cluster {
             let (user, role, from) = (named(user), named(role), caller.address.map(display));
             let shown = |key: &Bytes| named(key.escape_ascii().to_string());
             let (key, range_end) = (shown(&key), shown(&range_end));
-            let permission = Some(access).filter(|_| key.is_some());
+            let permission = key.is_some().then_some(access);
             tracing::info!(user, role, permission, key, range_end, by, from, "{what}");
             Ok(applied.revision)
         };

@@ -89,7 +89,8 @@ impl Share {
         };
         let fair = (limit / GROUP_FRACTION).min(limit.saturating_sub(all) / 2);
         let fits = all + bytes <= total && (own == 0 || own + bytes <= fair);
-        Some(Reservation { share, bytes }).filter(|_| fits)
+        // The reservation is built even if it does not fit, because dropping it returns the bytes.
+        fits.then_some(Reservation { share, bytes })
     }
 }
 

@@ -28,8 +28,9 @@ pub(crate) fn subject(certificate: &CertificateDer<'_>) -> Option<String> {
 }
 
 fn format_name(name: &Name) -> Option<String> {
-    let parts = name.0.iter().rev().map(|part| {
-        let attributes: Option<Vec<_>> = part.0.iter().map(format_attribute).collect();
+    let parts: Vec<_> = name.iter_rdn().collect();
+    let parts = parts.into_iter().rev().map(|part| {
+        let attributes: Option<Vec<_>> = part.iter().map(format_attribute).collect();
         Some(attributes?.join("+"))
     });
     Some(parts.collect::<Option<Vec<_>>>()?.join(","))

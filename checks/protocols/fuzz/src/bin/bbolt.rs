@@ -75,7 +75,7 @@ fuzz_target!(|input: Input| {
     for edit in &input.edits {
         edit.apply(&mut file, PAGE);
     }
-    for page in file.chunks_exact_mut(PAGE).take(2) {
+    for page in file.as_chunks_mut::<PAGE>().0.iter_mut().take(2) {
         let fnv1a = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3);
         let checksum = page[16..72].iter().fold(0xcbf2_9ce4_8422_2325, fnv1a);
         page[72..80].copy_from_slice(&checksum.to_le_bytes());

@@ -94,7 +94,9 @@ fn forge(disk: &MemDisk, edits: &[Edit]) {
         .split_off(HEADERS * BLOCK);
     let (mut new, file) = (old.clone(), disk.open("store", false).expect("it exists"));
     edits.iter().for_each(|edit| edit.apply(&mut new, BLOCK));
-    for (number, (new, old)) in (HEADERS..).zip(new.chunks_exact_mut(BLOCK).zip(old.chunks(BLOCK))) {
+    for (number, (new, old)) in
+        (HEADERS..).zip(new.as_chunks_mut::<BLOCK>().0.iter_mut().zip(old.chunks(BLOCK)))
+    {
         if new != old {
             // A CRC's state is combined with the next four bytes by an exclusive or.
             let difference = crc32c::crc32c(&old[..BLOCK - 4]) ^ crc32c::crc32c(&new[..BLOCK - 4]);

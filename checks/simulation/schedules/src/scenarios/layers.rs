@@ -5,7 +5,6 @@
 //! - After a sync, or the drain that follows it on a full disk, a crash keeps all earlier writes and their checksums.
 //! - A crash that keeps a header also keeps what was synced before that header was written.
 
-use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -13,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use quorate_base::{Disk, DiskFile};
 use quorate_kv::{Backend, Buffered, ChecksummedFile};
 use quorate_marks::reached;
-use redb::StorageBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::on_threads;
 use crate::disk::{BLOCK, ScheduledDisk};
@@ -360,23 +359,23 @@ impl<F: Fn(ChecksummedFile, usize) -> Backend> Constructor<usize> for F {
 struct Bare(ChecksummedFile);
 
 impl StorageBackend for Bare {
-    fn len(&self) -> io::Result<u64> {
-        self.0.len()
+    fn len(&self) -> Result<u64, BackendError> {
+        Ok(self.0.len()?)
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
-        self.0.read_at(offset, out)
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
+        Ok(self.0.read_at(offset, out)?)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
-        self.0.write_at(offset, data)
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
+        Ok(self.0.write_at(offset, data)?)
     }
 
-    fn set_len(&self, len: u64) -> io::Result<()> {
-        self.0.set_len(len)
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
+        Ok(self.0.set_len(len)?)
     }
 
-    fn sync_data(&self) -> io::Result<()> {
-        self.0.sync()
+    fn sync_data(&self) -> Result<(), BackendError> {
+        Ok(self.0.sync()?)
     }
 }

@@ -29,7 +29,7 @@ pub(crate) fn through_engine<'a>(
     table: Definition,
     from: &'a [u8],
 ) -> io::Result<Scan<'a>> {
-    let rows = open_if_there(txn, table)?.map(|table| table.range(from..));
+    let rows = open_if_there(txn, table)?.map(|table| table.range_owned(from..));
     let rows = rows.transpose().map_err(engine)?;
     Ok(Box::new(rows.into_iter().flatten().map(|row| {
         let (key, value) = row.map_err(engine)?;

@@ -213,7 +213,7 @@ fn to_asn1(signature: &[u8], half: usize) -> Option<Vec<u8>> {
 
 /// Converts an ECDSA signature from ASN.1 to its two numbers side by side, each `half` bytes long.
 fn side_by_side(signature: &[u8], half: usize) -> Option<Vec<u8>> {
-    let numbers = SliceReader::new(signature).ok()?.sequence(|reader| {
+    let numbers: x509_cert::der::Result<_> = SliceReader::new(signature).ok()?.sequence(|reader| {
         let (r, s) = (UintRef::decode(reader)?, UintRef::decode(reader)?);
         Ok([r, s].map(|number| number.as_bytes().to_vec()))
     });

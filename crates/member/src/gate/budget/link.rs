@@ -73,7 +73,8 @@ impl Link {
 
     pub(super) fn queue(&self, bytes: usize) -> Option<Queued<'_>> {
         let before = self.queued_bytes.fetch_add(bytes, SeqCst);
-        Some(Queued(self, bytes)).filter(|_| before + bytes <= Link::MAX_QUEUED_BYTES)
+        // The guard is built even if the queue is full, because dropping it subtracts the bytes again.
+        (before + bytes <= Link::MAX_QUEUED_BYTES).then_some(Queued(self, bytes))
     }
 
     /// Completes when no transfer of the older generation has finished for `timeout`, or for a third of it while

@@ -134,7 +134,7 @@ impl Pool {
         };
         let before = self
             .used
-            .fetch_update(SeqCst, SeqCst, |used| Some(used + share(used)?))
+            .try_update(SeqCst, SeqCst, |used| Some(used + share(used)?))
             .ok()?;
         let mut reservation = Reservation {
             pool: self.clone(),

@@ -120,7 +120,7 @@ impl Member {
             if (name, call) != ("checkpoint.new", Call::Sync) {
                 return Ok(());
             }
-            match left.fetch_update(SeqCst, SeqCst, |left| left.checked_sub(1)) {
+            match left.try_update(SeqCst, SeqCst, |left| left.checked_sub(1)) {
                 Ok(_) => Err(io::ErrorKind::StorageFull.into()),
                 Err(_) if fails.load(SeqCst) => Err(io::Error::other("injected")),
                 Err(_) => Ok(()),

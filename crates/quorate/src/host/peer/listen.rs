@@ -112,7 +112,7 @@ impl Listener {
     /// Accepts for ever. Dropping the future ends all accepted connections.
     pub(crate) async fn listen(self: Arc<Self>, transport: Arc<dyn Transport>) {
         let mut connections = JoinSet::new();
-        for number in 0.. {
+        for number in 0..=u64::MAX {
             match transport.accept().await {
                 Ok(Accepted { stream, from }) => {
                     let (listener, place) = (self.clone(), self.pending_connections.enter(&from));

@@ -67,7 +67,7 @@ fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
 /// The text of a PEM file as the parser wants it: no byte-order mark, no UTF-16, no indentation.
 fn pem_text(bytes: &[u8]) -> Vec<u8> {
     let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.chunks_exact(2).map(|two| unit([two[0], two[1]])).collect();
+        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
         String::from_utf16_lossy(&units).into_bytes()
     };
     let text = match bytes {

@@ -5,7 +5,6 @@
 use std::collections::BTreeSet;
 
 use rustls::pki_types::alg_id;
-use x509_cert::der::Tag;
 
 use super::flaws::Flaw;
 use super::names;
@@ -81,10 +80,10 @@ pub(super) fn is_well_formed(extension: &Extension<'_>) -> bool {
 
 fn is_attribute((id, kind, bytes): x509::Attribute<'_>) -> bool {
     is_oid(id)
-        && match Tag::try_from(kind) {
-            Ok(Tag::PrintableString) => x509::is_made_of(bytes, b" &'()*+,-./:=?"),
-            Ok(Tag::NumericString) => bytes.iter().all(|byte| matches!(byte, b' ' | b'0'..=b'9')),
-            Ok(Tag::VisibleString) => false,
+        && match kind {
+            tag::PRINTABLE_STRING => x509::is_made_of(bytes, b" &'()*+,-./:=?"),
+            tag::NUMERIC_STRING => bytes.iter().all(|byte| matches!(byte, b' ' | b'0'..=b'9')),
+            tag::VISIBLE_STRING => false,
             _ => x509::text(kind, bytes).is_some(),
         }
 }
@@ -93,7 +92,7 @@ fn is_attribute((id, kind, bytes): x509::Attribute<'_>) -> bool {
 fn is_time((kind, text): (u8, &[u8])) -> bool {
     let digits = text.iter().take_while(|byte| byte.is_ascii_digit()).count();
     !matches!(&text[digits..], [b'.', ..] | [_, b'0', b'0', b'0', b'0'])
-        && (kind != u8::from(Tag::GeneralizedTime) || digits == 14)
+        && (kind != tag::GENERALIZED_TIME || digits == 14)
 }
 
 /// The value of an integer that is not negative and has its shortest encoding. Large values saturate.

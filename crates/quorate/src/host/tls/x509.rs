@@ -49,7 +49,7 @@ const VERSION_3: &[u8] = &[0xa0, 3, 2, 1, 2];
 
 const EXTENSIONS: Tag = Tag::ContextSpecific {
     constructed: true,
-    number: TagNumber::N3,
+    number: TagNumber(3),
 };
 
 /// A certificate, split into its fields.
@@ -99,6 +99,15 @@ pub(super) mod tag {
     pub const BIT_STRING: u8 = 3;
     pub const OCTET_STRING: u8 = 4;
     pub const OID: u8 = 6;
+    pub const UTF8_STRING: u8 = 0x0c;
+    pub const NUMERIC_STRING: u8 = 0x12;
+    pub const PRINTABLE_STRING: u8 = 0x13;
+    pub const TELETEX_STRING: u8 = 0x14;
+    pub const IA5_STRING: u8 = 0x16;
+    pub const UTC_TIME: u8 = 0x17;
+    pub const GENERALIZED_TIME: u8 = 0x18;
+    pub const VISIBLE_STRING: u8 = 0x1a;
+    pub const BMP_STRING: u8 = 0x1e;
     pub const SEQUENCE: u8 = 0x30;
     pub const SET: u8 = 0x31;
 }
@@ -170,9 +179,9 @@ pub(super) fn attributes(name: &[u8]) -> Option<Vec<Attribute<'_>>> {
 
 /// Decodes a string, if it has only one reading. ASCII has, even outside the alphabet of its type.
 pub(super) fn text(kind: u8, bytes: &[u8]) -> Option<String> {
-    let is_valid = match Tag::try_from(kind).ok()? {
-        Tag::Utf8String => return String::from_utf8(bytes.to_vec()).ok(),
-        Tag::BmpString => {
+    let is_valid = match kind {
+        tag::UTF8_STRING => return String::from_utf8(bytes.to_vec()).ok(),
+        tag::BMP_STRING => {
             let (units, []) = bytes.strip_suffix(&[0, 0]).unwrap_or(bytes).as_chunks() else {
                 return None;
             };
@@ -183,8 +192,10 @@ pub(super) fn text(kind: u8, bytes: &[u8]) -> Option<String> {
                 .collect();
         }
         // Read as Latin-1.
-        Tag::TeletexString => true,
-        Tag::Ia5String | Tag::PrintableString | Tag::NumericString | Tag::VisibleString => bytes.is_ascii(),
+        tag::TELETEX_STRING => true,
+        tag::IA5_STRING | tag::PRINTABLE_STRING | tag::NUMERIC_STRING | tag::VISIBLE_STRING => {
+            bytes.is_ascii()
+        }
         _ => false,
     };
     is_valid.then(|| bytes.iter().copied().map(char::from).collect())
@@ -221,9 +232,9 @@ fn time((kind, text): (u8, &[u8])) -> Option<UnixTime> {
         _ => return None,
     };
     let mut pairs = pairs(digits)?;
-    match (Tag::try_from(kind).ok()?, pairs.len()) {
-        (Tag::UtcTime, 5 | 6) => pairs.insert(0, if pairs[0] < 50 { 20 } else { 19 }),
-        (Tag::GeneralizedTime, 6 | 7) => {}
+    match (kind, pairs.len()) {
+        (tag::UTC_TIME, 5 | 6) => pairs.insert(0, if pairs[0] < 50 { 20 } else { 19 }),
+        (tag::GENERALIZED_TIME, 6 | 7) => {}
         _ => return None,
     }
     pairs.resize(7, 0);

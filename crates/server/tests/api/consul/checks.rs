@@ -113,6 +113,12 @@ async fn probes_are_bounded_and_stay_in_the_networks() {
     let tcp = |address: String| json!({"TCP": address, "Interval": "1s"});
     let cases = [
         (with("200", "Header", json!({"X-A": ["b"]})), "passing", "X-A: b"),
+        // The target reads the header's UTF-8 as Latin-1.
+        (
+            with("200", "Header", json!({"X-A": ["é"]})),
+            "passing",
+            "X-A: \u{c3}\u{a9}",
+        ),
         (with("503", "Method", json!("POST")), "critical", "POST /503"),
         (with("hang", "Timeout", json!("100ms")), "critical", "timed out"),
         (with("moved", "DisableRedirects", json!(true)), "critical", "302"),
