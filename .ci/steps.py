@@ -2,7 +2,7 @@
 
 from runner import Lane, Step
 
-# The Debian package of each program or file that a step may need. Go and micromamba are not installed from here.
+# The Debian package of each program or file that a step may need. Debian's Go, Java, Maven and Node.js are too old, and it lacks micromamba.
 DEBIAN_PACKAGES = {
     "/usr/include/google/protobuf/descriptor.proto": "libprotobuf-dev",
     "dig": "dnsutils",
@@ -10,13 +10,11 @@ DEBIAN_PACKAGES = {
     "etcdctl": "etcd-client",
     "fusermount3": "fuse3",
     "ip": "iproute2",
-    "javac": "default-jdk-headless",
     "mkfs.btrfs": "btrfs-progs",
-    "mvn": "maven",
     "nft": "nftables",
     "promtool": "prometheus",
     "protoc": "protobuf-compiler",
-} | {name: name for name in ["age", "chromium", "haproxy", "npm", "openssl", "strace", "valgrind"]}
+} | {name: name for name in ["age", "chromium", "haproxy", "openssl", "strace", "valgrind"]}
 
 # A copy, because Cargo continues to work in `target/debug` while the checks run.
 QUORATE = "target/ci/quorate"
@@ -24,7 +22,7 @@ QUORATE = "target/ci/quorate"
 TEST_BUILD = "target/ci/test-build.json"
 CLIENT = "target/interop/debug/quorate-interop"
 # The etcd whose answers are right. The one on the path is Debian's, which is older.
-RELEASE = "v3.7.4"
+RELEASE = "v3.7.5"
 ETCD = f'"$PWD"/target/etcd/{RELEASE}'
 ETCDUTL = f'"$PWD"/target/etcd/etcdutl-{RELEASE}'
 WEED = '"$PWD"/target/object-store/bin/weed'

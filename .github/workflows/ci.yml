@@ -9,7 +9,7 @@ permissions:
   contents: read
 
 env:
-  RUSTUP_TOOLCHAIN: "1.95"
+  RUSTUP_TOOLCHAIN: "1.100"
 
 jobs:
   linux:
@@ -24,14 +24,20 @@ jobs:
     timeout-minutes: 120
     # The checks expect Debian's packages, and create mounts and network namespaces.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-go@v5
-        with: { go-version: "1.26", cache: false }
+        with: { go-version: "1.27", cache: false }
       - uses: actions/setup-node@v4
-        with: { node-version: 22 }
+        with: { node-version: 26 }
+      - uses: actions/setup-python@v5
+        with: { python-version-file: .python-version }
+      - uses: actions/setup-java@v4
+        with: { distribution: temurin, java-version: 25 }
+      - uses: stCarolas/setup-maven@v5
+        with: { maven-version: 3.10.3 }
       - uses: mamba-org/setup-micromamba@v2
       - run: |
           git config --global --add safe.directory "$PWD"

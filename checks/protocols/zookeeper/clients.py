@@ -26,7 +26,7 @@ from checks.protocols.zookeeper.secure import Credentials, SecureQuorate, Secure
 from checks.protocols.zookeeper.servers import CACHE, ZOOKEEPER, Quorate, ZooKeeper, classpath
 from checks.protocols.zookeeper.shells import C_STEPS, run_shell, zkcli_steps
 
-LOGGER = "org.slf4j:slf4j-simple:2.0.13"
+LOGGER = "org.slf4j:slf4j-simple:2.0.20"
 # Subjects in OpenSSL's notation. Java prints them in reverse order, with escapes, and with unknown attributes in hexadecimal.
 SUBJECTS = (
     "/CN=alice",

@@ -23,7 +23,7 @@ ZOOKEEPER = (
     "io.dropwizard.metrics:metrics-core:4.1.12.1",
     "org.xerial.snappy:snappy-java:1.1.10.5",
     "commons-cli:commons-cli:1.5.0",
-    "org.slf4j:slf4j-simple:2.0.13",
+    "org.slf4j:slf4j-simple:2.0.20",
 )
 # Short checks spend most of their CPU time in the JVM's optimizing compiler. Benchmarks must not use these options.
 QUICK_JVM = ("-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m")
@@ -70,7 +70,7 @@ def resolve(coordinates: Sequence[str], project: Path) -> Path:
     pom.write_text(
         f"<project><modelVersion>4.0.0</modelVersion>{element('quorate:check:0')}<dependencies>{dependencies}</dependencies></project>"
     )
-    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
+    goal = "org.apache.maven.plugins:maven-dependency-plugin:3.11.0:build-classpath"
     # Without -U, Maven remembers a failed download and does not repeat it.
     command = ["mvn", "-B", "-q", "-U", "-f", str(pom), f"-Dmaven.repo.local={CACHE / 'repository'}", f"-Dmdep.outputFile={output}", goal]
     run = subprocess.run(command, capture_output=True, text=True, stdin=subprocess.DEVNULL)

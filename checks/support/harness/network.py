@@ -2,7 +2,6 @@
 are. Cuts are made where packets come in, so each direction is cut for itself, and connections that exist are cut like new ones.
 """
 
-import ctypes
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -83,18 +82,12 @@ class Network:
     @contextmanager
     def entered(self) -> Iterator[None]:
         """Moves this thread, and the threads and processes that it starts, to the clients' namespace."""
-
-        def enter(descriptor: int) -> None:
-            # os.setns requires Python 3.12.
-            if ctypes.CDLL(None, use_errno=True).setns(descriptor, 0) != 0:
-                raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
-
         with open("/proc/thread-self/ns/net") as original, open(f"/run/netns/{self.hub}") as target:
-            enter(target.fileno())
+            os.setns(target)
             try:
                 yield
             finally:
-                enter(original.fileno())
+                os.setns(original)
 
     def place(self, host: int, data_dir: str) -> Place:
         return Place(f"http://{self.addresses[host]}:2379", f"http://{self.addresses[host]}:2380", data_dir, self.inside(self.spaces[host]))
