@@ -255,6 +255,16 @@ async fn a_lock_has_one_holder_and_is_free_when_that_ends() {
     assert_eq!(third.end(), Some(1));
 }
 
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn the_command_of_a_lock_keeps_its_huge_pages() {
+    let one = One::start("etcdctl_huge_pages").await;
+    let own = std::fs::read_to_string("/proc/self/status").expect("this process has a status");
+    let own = own.lines().find(|line| line.starts_with("THP_enabled:"));
+    let (_, inherited, _) = one.run("lock l grep THP_enabled: /proc/self/status");
+    assert_eq!(inherited.trim(), own.unwrap_or_default());
+}
+
 #[tokio::test]
 async fn a_second_signal_ends_whoever_waits_for_a_command() {
     let one = One::start("etcdctl_second_signal").await;
