@@ -282,6 +282,12 @@ mod tests {
     }
 
     #[test]
+    fn a_quoted_item_may_continue_without_indentation() {
+        let list = Value::List(vec![Value::Quoted("a b".to_owned())]);
+        assert_eq!(parse("k:\n  - \"a\n  b\"\n"), Ok(vec![entry("k", 1, list)]));
+    }
+
+    #[test]
     fn texts_lists_and_keys_below_keys_are_read_with_their_lines() {
         let text = "# a comment\nname: n1\nnothing:\nquoted: '7'\nlist: [a, \"b\"]\n\nbelow:\n  deep: &x true\nagain: *x\n";
         let plain = |text: &str| Value::Plain(text.to_owned());
