@@ -239,8 +239,9 @@ async fn serve_http2(service: &Arc<ConnectionService>, stop: &mut watch::Receive
         // Pings also find a client that is gone behind a proxy that is still there.
         .keep_alive_interval(config.keep_alive_interval)
         .keep_alive_timeout(config.keep_alive_timeout)
-        // A client has one stream for each call in flight.
-        .max_concurrent_streams(config.max_concurrent_streams)
+        // A client has one stream for each call in flight. h2 remembers twice this many reset streams for five
+        // seconds, but only 8,192 if there is no limit.
+        .max_concurrent_streams(Some(config.max_concurrent_streams).filter(|max| *max < u32::MAX))
         .max_header_list_size(MAX_HEADERS)
         .initial_stream_window_size(stream_window)
         .initial_connection_window_size(CONNECTION_WINDOW)
