@@ -65,7 +65,8 @@ def resolve(coordinates: Sequence[str], project: Path) -> Path:
         fields = zip(("groupId", "artifactId", "version", "classifier"), coordinate.split(":"))
         return "".join(f"<{tag}>{value}</{tag}>" for tag, value in fields)
 
-    dependencies = "".join(f"<dependency>{element(coordinate)}</dependency>" for coordinate in coordinates)
+    # Maven refuses a repeated dependency.
+    dependencies = "".join(f"<dependency>{element(coordinate)}</dependency>" for coordinate in dict.fromkeys(coordinates))
     pom, output = project / "pom.xml", project / "classpath.new"
     pom.write_text(
         f"<project><modelVersion>4.0.0</modelVersion>{element('quorate:check:0')}<dependencies>{dependencies}</dependencies></project>"

@@ -14,7 +14,8 @@ class Authority:
         self.cert, self.key = os.path.join(dir, f"{name}.crt"), os.path.join(dir, f"{name}.key")
         if not os.path.exists(self.cert):
             os.makedirs(dir, exist_ok=True)
-            self.openssl(f"authority {name}", self.key, self.cert)
+            # Python refuses an authority without a key usage.
+            self.openssl(f"authority {name}", self.key, self.cert, "-addext", "keyUsage=critical,keyCertSign,cRLSign")
 
     def openssl(self, common_name: str, key: str, cert: str, *options: str) -> None:
         words = [*MAKE, "-subj", f"/CN={common_name}", "-keyout", key, "-out", cert, *options]

@@ -115,7 +115,7 @@ const KNOWN: &[Known] = &[
         name: "words about malformed JSON",
         reason: "each parser has its own",
         matches: |_, difference| {
-            let words = ["proto:", "invalid character", "unexpected EOF"];
+            let words = ["proto:", "invalid character", "invalid escape", "unexpected EOF"];
             [&difference.left, &difference.right].iter().all(|said| {
                 let text = said.strip_prefix("400 \"");
                 text.is_some_and(|text| words.iter().any(|words| text.starts_with(words)))
