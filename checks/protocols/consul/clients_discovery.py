@@ -19,10 +19,10 @@ from checks.protocols.zookeeper import harness
 from checks.protocols.zookeeper.servers import classpath
 
 SPRING = (
-    "org.springframework.boot:spring-boot-starter-web:3.5.16",
-    "org.springframework.boot:spring-boot-starter-actuator:3.5.16",
-    "org.springframework.cloud:spring-cloud-starter-consul-config:4.3.0",
-    "org.springframework.cloud:spring-cloud-starter-consul-discovery:4.3.0",
+    "org.springframework.boot:spring-boot-starter-web:4.2.0",
+    "org.springframework.boot:spring-boot-starter-actuator:4.2.0",
+    "org.springframework.cloud:spring-cloud-starter-consul-config:5.1.0",
+    "org.springframework.cloud:spring-cloud-starter-consul-discovery:5.1.0",
 )
 TEMPLATE = """\
 {{ range service "web" }}{{ .Address }}:{{ .Port }} {{ end }}
