@@ -99,7 +99,13 @@ fn disable_copy_on_write(file: &File) -> io::Result<()> {
 impl OpenDirectory {
     pub(super) fn open(dir: &Path) -> io::Result<OpenDirectory> {
         let absent: Vec<&Path> = dir.ancestors().take_while(|at| is_absent(at)).collect();
-        fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
+        if let Err(error) = fs::DirBuilder::new().recursive(true).mode(0o700).create(dir) {
+            // The standard library reports "File exists" if it cannot look up what is there. The lookup has the cause.
+            if error.kind() == io::ErrorKind::AlreadyExists {
+                fs::metadata(dir)?;
+            }
+            return Err(error);
+        }
         // The names of new directories must survive a crash as well. An empty directory may come from a
         // process that was killed before it synced the name.
         for made in absent.iter().rev() {
@@ -311,5 +317,18 @@ mod tests {
             .ancestors()
             .take_while(|at| is_absent(at));
         assert_eq!(absent.count(), 3);
+    }
+
+    #[test]
+    fn a_directory_that_cannot_be_looked_up_is_reported_with_that_error() {
+        let link = std::env::temp_dir().join(format!("quorate-env-loop-{}", std::process::id()));
+        std::os::unix::fs::symlink(&link, &link).unwrap();
+        let error = OpenDirectory::open(&link).err().unwrap();
+        fs::remove_file(&link).unwrap();
+        assert_eq!(
+            error.raw_os_error(),
+            Some(rustix::io::Errno::LOOP.raw_os_error()),
+            "{error}"
+        );
     }
 }
