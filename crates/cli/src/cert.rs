@@ -63,7 +63,7 @@ pub fn create_or_renew(dir: &Path, holders: &CertHolders, days: u32) -> io::Resu
 /// Makes the authority. Returns the record, which has no holders yet.
 fn create(dir: &Path) -> io::Result<Value> {
     fs::create_dir_all(dir)?;
-    if dir.join("ca.key").exists() {
+    if dir.join("ca.key").try_exists()? {
         let why = "a CA already exists here; use `quorate cert add` to issue more certificates";
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
     }
@@ -258,4 +258,20 @@ fn summary(dir: &Path, issued: &[Holder], days: u32) -> String {
         );
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::TempDir;
+
+    use super::*;
+
+    #[test]
+    fn a_key_that_cannot_be_looked_up_is_not_replaced() {
+        let dir = TempDir::new();
+        let key = dir.path().join("ca.key");
+        std::os::unix::fs::symlink("ca.key", &key).unwrap();
+        assert!(create(dir.path()).is_err());
+        assert!(key.is_symlink());
+    }
 }

@@ -102,6 +102,15 @@ pub fn exists(path: &Path) -> bool {
     metadata(path).is_ok()
 }
 
+/// Like [`exists`], but a failed lookup is an error. Use this where a missing file permits a deletion.
+#[doc(hidden)]
+pub fn try_exists(path: &Path) -> io::Result<bool> {
+    match metadata(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+        found => found.map(|_| true),
+    }
+}
+
 /// See [`Path::is_dir`].
 pub fn is_dir(path: &Path) -> bool {
     metadata(path).is_ok_and(|metadata| metadata.is_dir)

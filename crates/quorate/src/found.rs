@@ -18,7 +18,7 @@ use crate::data_dir::identity::{Claim, Identity};
 use crate::error::StartError;
 use crate::opened::{addresses, founding, random};
 use crate::pending;
-use crate::start::{identity_in, open_directory};
+use crate::start::open_directory;
 use created::RecordingDisk;
 pub(crate) use created::is_restore_file;
 
@@ -82,7 +82,7 @@ pub fn found(
         return Err(used("it is not empty"));
     }
     let (disk, _lock) = open_directory(&dir)?;
-    if !is_unfinished(&dir) && identity_in(&dir)?.is_some() {
+    if !is_unfinished(&dir) && Identity::read(&*disk, &dir)?.is_some() {
         return Err(used("it already contains a member's data"));
     }
     let disk: Arc<dyn Disk> = Arc::new(RecordingDisk::begin(disk).map_err(cannot("write to"))?);

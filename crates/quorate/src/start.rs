@@ -159,13 +159,11 @@ pub fn awaits_founding(dir: &Path) -> Result<bool, StartError> {
 
 /// The identity in a directory, if there is one.
 pub(crate) fn identity_in(dir: &Path) -> Result<Option<Identity>, StartError> {
-    if !fs::exists(dir) {
+    let cannot_open = || StartError::io(format!("open the data directory {}", dir.display()));
+    if !fs::try_exists(dir).map_err(cannot_open())? {
         return Ok(None);
     }
-    let disk = DirDisk::open(dir).map_err(StartError::io(format!(
-        "open the data directory {}",
-        dir.display()
-    )))?;
+    let disk = DirDisk::open(dir).map_err(cannot_open())?;
     Identity::read(&disk, dir)
 }
 

@@ -264,6 +264,34 @@ async fn an_ancestor_that_was_reported_as_kept_survives_the_next_rejoin() {
 }
 
 #[tokio::test]
+async fn a_second_rejoin_deletes_an_ancestor_only_if_the_history_is_readable() {
+    for is_readable in [true, false] {
+        let cluster = with_an_ancestor().await;
+        rejoin_and(&cluster, |_| ()).await;
+        let dir = cluster.dirs[&3].path().to_owned();
+        fs::write(dir.join("refused"), "rejected by a test").unwrap();
+        if !is_readable {
+            fs::write(dir.join("quorate-history"), "garbage").unwrap();
+        }
+        rejoin_and(&cluster, |_| ()).await;
+        assert_eq!(dir.join("quorate-kept-1/sum").exists(), !is_readable);
+        cluster.stop_all().await;
+    }
+}
+
+#[tokio::test]
+async fn an_ancestor_is_kept_if_its_marker_cannot_be_looked_up() {
+    let cluster = with_an_ancestor().await;
+    let dir = cluster.dirs[&3].path();
+    rejoin_and(&cluster, |_| ()).await;
+    // A link to itself fails every lookup, as a failing disk does.
+    std::os::unix::fs::symlink("rejoin-keep", dir.join(REPLACED).join("rejoin-keep")).unwrap();
+    assert!(!matches!(rejoin::discard(dir), Ok(true)));
+    assert!(dir.join(REPLACED).join("sum").exists());
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn a_wiped_founder_serves_nothing_while_its_cluster_dials_it() {
     let mut cluster = Cluster::start(3).await;
     reach(cluster.handle(1), add(5), 5).await;

@@ -494,7 +494,7 @@ fn has(files: &[String], name: &str) -> bool {
 pub(crate) fn adopt_spare(former: &Path, dir: &Path) -> io::Result<()> {
     for names in &STATES {
         let (state, spare) = (former.join(names.current), dir.join(names.spare));
-        if fs::exists(&state) && fs::exists(&spare) {
+        if fs::try_exists(&state)? && fs::try_exists(&spare)? {
             fs::rename(&state, &spare)?;
             fs::sync_dir(dir)?;
         }
@@ -504,7 +504,8 @@ pub(crate) fn adopt_spare(former: &Path, dir: &Path) -> io::Result<()> {
 
 /// The same for the former log, which has the writes that the former state had not flushed.
 pub(crate) fn adopt_log(former: &Path, dir: &Path) -> io::Result<()> {
-    if !STATES.iter().any(|names| fs::exists(&dir.join(names.spare))) {
+    let files = fs::list(dir)?;
+    if !STATES.iter().any(|names| files.contains(&names.spare.into())) {
         return Ok(());
     }
     for name in fs::list(former)? {

@@ -59,7 +59,7 @@ pub(super) fn set_aside(
     let mut names = movable()?;
 
     // After a crash only a part of the files is left here, so the first attempt's decision stands.
-    let resumes = fs::exists(&aside.join(MOVING));
+    let resumes = fs::try_exists(&aside.join(MOVING))?;
     let content = content(&root, &names, &found, view.cluster);
     let displaced = Displaced::Directory {
         content,
@@ -67,11 +67,13 @@ pub(super) fn set_aside(
         cluster: &view.history,
     };
     let is_ancestor = !resumes && may_delete(displaced);
-    if fs::exists(&aside) && !resumes {
+    if fs::try_exists(&aside)? && !resumes {
         let has_log =
             |dir: &Path| Ok::<_, io::Error>(quorate_wal::is_written(&DirDisk::open(dir)?).unwrap_or(true));
         // The proof covers only the log. If the state that replaced this data is in doubt, this may be the right one.
-        let is_disputed = found.is_mismatched && holds_data(&list(&aside)?);
+        // An unreadable history may have recorded such a doubt.
+        let is_in_doubt = found.is_mismatched || HistoryFile::load(&root).is_err();
+        let is_disputed = is_in_doubt && holds_data(&list(&aside)?);
         if is_disputed || !is_disposable(&aside, view.cluster, &view.history)? {
             keep(&aside, dir)?;
         } else if is_ancestor && has_log(&aside)? && (content == Content::Nothing || !has_log(dir)?) {
@@ -94,7 +96,7 @@ pub(super) fn set_aside(
         provenance.history = view.history.clone();
         let proof = HistoryFile::new(view.cluster, 0, provenance).encode();
         replace_file(&copy, PROOF, "rejoin-proof.new", &proof)?;
-    } else if !fs::exists(&aside.join(PROOF)) {
+    } else if !fs::try_exists(&aside.join(PROOF))? {
         copy.open(KEEP, true)?;
     }
     copy.sync_dir()?;
@@ -104,7 +106,7 @@ pub(super) fn set_aside(
         }
         // A start between two attempts may have created a file again.
         let mut target = aside.join(name);
-        while fs::exists(&target) {
+        while fs::try_exists(&target)? {
             target.as_mut_os_string().push(".later");
         }
         fs::rename(&dir.join(name), &target)?;
@@ -172,11 +174,12 @@ fn content(disk: &DirDisk, names: &[String], found: &Found, cluster: u64) -> Con
 
 /// Whether the data in `aside` may be deleted by a member of `cluster` that has this history.
 fn is_disposable(aside: &Path, cluster: u64, now: &History) -> io::Result<bool> {
-    if !holds_data(&list(aside)?) {
+    let names = list(aside)?;
+    if !holds_data(&names) {
         return Ok(true);
     }
     // Data that was once reported as kept belongs to the operator.
-    let proof = read_proof(aside).filter(|_| !fs::exists(&aside.join(KEEP)));
+    let proof = read_proof(aside).filter(|_| !names.iter().any(|name| name == KEEP));
     Ok(proof.is_some_and(|proof| {
         may_delete(Displaced::Proven {
             proof: &proof,
@@ -216,7 +219,7 @@ pub fn unfinished(dir: &Path) -> io::Result<Option<String>> {
 pub fn discard(dir: &Path) -> io::Result<bool> {
     let aside = dir.join(REPLACED);
     if unfinished(dir)?.is_none() {
-        return Ok(!fs::exists(&aside));
+        return Ok(!fs::try_exists(&aside)?);
     }
     let root = DirDisk::open(dir)?;
     let identity = Identity::read(&root, dir).map_err(io::Error::other)?;
@@ -237,4 +240,36 @@ pub fn discard(dir: &Path) -> io::Result<bool> {
     remove_data(&aside)?;
     fs::remove_dir_all(&aside)?;
     fs::sync_dir(dir).map(|()| true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::start::{identity_in, open_directory};
+    use crate::testing::TempDir;
+
+    #[test]
+    fn a_file_that_cannot_be_looked_up_is_not_taken_for_missing() {
+        for name in [MOVING, PROOF, "state"] {
+            let dir = TempDir::new();
+            let (dir, aside) = (dir.path(), dir.path().join(REPLACED));
+            std::fs::create_dir(&aside).unwrap();
+            std::fs::write(dir.join("state"), "data").unwrap();
+            // A link to itself fails every lookup, as a failing disk does.
+            std::os::unix::fs::symlink(name, aside.join(name)).unwrap();
+            if name != MOVING {
+                std::fs::write(aside.join(MOVING), "").unwrap();
+            }
+            let found = Found {
+                locked: Some(open_directory(dir).unwrap()),
+                ..Found::default()
+            };
+            assert!(
+                set_aside(dir, found, None, &View::default(), |_| true).is_err(),
+                "{name}"
+            );
+            assert!(aside.join(name).is_symlink(), "{name}");
+            assert!(identity_in(&aside.join(name)).is_err());
+        }
+    }
 }

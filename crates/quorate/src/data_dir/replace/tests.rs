@@ -187,6 +187,19 @@ fn the_state_of_a_former_id_becomes_the_spare_only_while_one_is_needed() {
 }
 
 #[test]
+fn a_spare_that_cannot_be_looked_up_is_not_taken_for_missing() {
+    let (former, dir, segment) = (TempDir::new(), TempDir::new(), "wal-0000000000000001");
+    for name in ["store", segment] {
+        std::fs::write(former.path().join(name), "former").unwrap();
+    }
+    // A link to itself fails every lookup, as a failing disk does.
+    std::os::unix::fs::symlink("store.spare", dir.path().join("store.spare")).unwrap();
+    assert!(adopt_spare(former.path(), dir.path()).is_err());
+    adopt_log(former.path(), dir.path()).unwrap();
+    assert!(dir.path().join(format!("{segment}{SPARE_SEGMENT}")).exists());
+}
+
+#[test]
 fn a_disputed_state_is_kept_before_its_first_checkpoint() {
     let mut member = Member::start(MemDisk::default());
     member.machine.apply(LogId::new(1, 1), &"first".into());
