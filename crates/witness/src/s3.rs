@@ -6,14 +6,14 @@ mod http;
 use std::path::PathBuf;
 
 use hyper::Uri;
-use hyper::header::HeaderValue;
-use object_store::RetryConfig;
+use hyper::header::{HeaderMap, HeaderValue};
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::{ClientOptions, RetryConfig};
 use reqwest::tls::Certificate;
 use thiserror::Error;
 
-use self::http::Connector;
 pub(crate) use self::http::Refusal;
+use self::http::{Connector, KEY_ID_PLACEHOLDER};
 
 const CA_BUNDLE: &str = "AWS_CA_BUNDLE";
 
@@ -26,7 +26,7 @@ pub enum SettingError {
     Url { name: String, value: String },
     #[error("{name}={value:?} is not a valid region")]
     Region { name: String, value: String },
-    #[error("{0} contains a line break or another character that is not allowed")]
+    #[error("{0} contains a line break or another control character")]
     Header(String),
     #[error("{CA_BUNDLE}: cannot read {}: {source}", path.display())]
     UnreadableBundle { path: PathBuf, source: std::io::Error },
@@ -83,20 +83,38 @@ fn configure(bucket: &str, variables: &[(String, String)]) -> Result<AmazonS3Bui
     let provider = rustls::crypto::ring::default_provider();
     // Fails if there is one already, which is as good.
     let _ = provider.install_default();
-    let (mut builder, mut roots) = (AmazonS3Builder::new(), None);
+    let (mut connector, mut headers, mut settings) = (Connector::default(), HeaderMap::new(), Vec::new());
     for (name, value) in variables {
         if name == CA_BUNDLE {
-            roots = Some(read_bundle(value.into())?);
+            connector.roots = Some(read_bundle(value.into())?);
         } else if let Ok(key) = name.to_ascii_lowercase().parse() {
             check(key, name, value)?;
-            builder = builder.with_config(key, value);
+            match key {
+                // Released versions ignore it, and a firewall may allow only the usual host. `AWS_ENDPOINT` can name the other.
+                Key::UseDualstackEndpoint => {}
+                // The client refuses to put these into a header unless they are ASCII, but a store may allow UTF-8.
+                Key::AccessKeyId if !value.is_ascii() => {
+                    connector.key_id = Some(value.clone());
+                    settings.push((key, KEY_ID_PLACEHOLDER));
+                }
+                Key::Token if !value.is_ascii() => {
+                    let mut token = HeaderValue::from_bytes(value.as_bytes()).expect("it was checked");
+                    token.set_sensitive(true);
+                    headers.insert("x-amz-security-token", token);
+                }
+                _ => settings.push((key, value)),
+            }
         }
     }
-    Ok(builder
+    let builder =
+        AmazonS3Builder::new().with_client_options(ClientOptions::new().with_default_headers(headers));
+    Ok(settings
+        .into_iter()
+        .fold(builder, |builder, (key, value)| builder.with_config(key, value))
         .with_bucket_name(bucket)
         // Counts only where the address begins with http://.
         .with_allow_http(true)
-        .with_http_connector(Connector { roots }))
+        .with_http_connector(connector))
 }
 
 fn is_name(text: &str) -> bool {
@@ -126,11 +144,9 @@ fn check(key: Key, name: &str, value: &str) -> Result<(), SettingError> {
         Key::Region | Key::DefaultRegion if !is_name(value) => {
             Err(SettingError::Region { name, value: text })
         }
-        Key::AccessKeyId | Key::Token if HeaderValue::from_str(value).is_err() => {
-            Err(SettingError::Header(name))
-        }
-        // The secret is not sent, so it need not be ASCII.
-        Key::SecretAccessKey if HeaderValue::from_bytes(value.as_bytes()).is_err() => {
+        Key::AccessKeyId | Key::SecretAccessKey | Key::Token
+            if HeaderValue::from_bytes(value.as_bytes()).is_err() =>
+        {
             Err(SettingError::Header(name))
         }
         _ => Ok(()),
@@ -151,6 +167,10 @@ fn read_bundle(path: PathBuf) -> Result<Vec<Certificate>, SettingError> {
 
 #[cfg(test)]
 mod tests {
+    use object_store::ObjectStoreExt;
+    use tokio::io::{AsyncBufReadExt, BufReader};
+    use tokio::net::TcpListener;
+
     use super::*;
 
     /// A client with dummy credentials. `variables` must not remove the loopback endpoint.
@@ -167,11 +187,54 @@ mod tests {
         open("bucket", &all.collect::<Vec<_>>())
     }
 
+    /// The head of the request that a client with these variables sends.
+    async fn head_of_request(variables: &[(&str, &str)]) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let bucket = client(&format!("http://{}", listener.local_addr().unwrap()), variables).unwrap();
+        let serve = async {
+            let (mut socket, mut head) = (BufReader::new(listener.accept().await.unwrap().0), String::new());
+            while socket.read_line(&mut head).await.unwrap() > 2 {}
+            head
+        };
+        let path = "a".into();
+        tokio::select! {
+            biased;
+            head = serve => head,
+            ended = bucket.client.get(&path) => panic!("no request was sent: {ended:?}"),
+        }
+    }
+
+    #[tokio::test]
+    async fn credentials_need_not_be_ascii() {
+        let head = head_of_request(&[
+            ("AWS_ACCESS_KEY_ID", "clé"),
+            ("AWS_SECRET_ACCESS_KEY", "sécret"),
+            ("AWS_SESSION_TOKEN", "jéton"),
+        ])
+        .await;
+        for part in [
+            " Credential=clé/",
+            "x-amz-security-token: jéton\r",
+            ";x-amz-security-token, Signature=",
+        ] {
+            assert!(head.contains(part), "{part} in {head}");
+        }
+    }
+
+    #[tokio::test]
+    async fn settings_that_released_versions_ignore_have_no_effect() {
+        for variable in [
+            ("AWS_PROXY_URL", "ftp://127.0.0.1:1"),
+            ("AWS_USE_DUALSTACK_ENDPOINT", "neither true nor false"),
+        ] {
+            assert!(head_of_request(&[variable]).await.starts_with("GET /bucket/a "));
+        }
+    }
+
     #[test]
     fn invalid_settings_are_refused_by_name() {
         let endpoint = "http://127.0.0.1:1";
         assert!(client(endpoint, &[("AWS_REGION", "eu-central-1")]).is_ok());
-        assert!(client(endpoint, &[("AWS_SECRET_ACCESS_KEY", "sécret")]).is_ok());
         for (name, value) in [
             ("AWS_ENDPOINT", "127.0.0.1:9000"),
             ("AWS_ENDPOINT_URL", "http://127.0.0.1:9000 "),
@@ -179,7 +242,6 @@ mod tests {
             ("AWS_ENDPOINT", "http:/127.0.0.1"),
             ("AWS_REGION", "eu central"),
             ("AWS_ACCESS_KEY_ID", "secret\n"),
-            ("AWS_ACCESS_KEY_ID", "secreté"),
             ("AWS_SECRET_ACCESS_KEY", "secret\n"),
             ("AWS_SESSION_TOKEN", "secret\r"),
             ("AWS_CA_BUNDLE", "/nonexistent/bundle.pem"),

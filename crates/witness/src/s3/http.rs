@@ -10,7 +10,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use http_body::Frame;
 use http_body_util::{BodyExt, Limited, StreamBody};
 use hyper::StatusCode;
-use hyper::header::{CONNECTION, CONTENT_LENGTH};
+use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_LENGTH, HeaderValue};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpResponseBody,
     HttpService,
@@ -29,6 +29,8 @@ const BUFFERED_BYTES: usize = 4 << 20;
 const MIN_UPLOAD_RATE: usize = 64 << 10;
 /// A longer body is not an S3 error.
 const MAX_REFUSAL_BYTES: usize = 64 << 10;
+/// Stands for [`Connector::key_id`] until a request is sent. The signature does not cover the access key ID.
+pub(super) const KEY_ID_PLACEHOLDER: &str = "<key-id>";
 
 /// As an extension of a request, this receives the status and the body of a 4xx response. The errors of `object_store`
 /// have them only as text, and report a 404 to a conditional write as a false condition.
@@ -58,10 +60,13 @@ enum Failure {
     Setting { name: String, value: String },
 }
 
-/// Builds clients. `roots` replace the system's CAs.
-#[derive(Debug)]
+/// Builds clients.
+#[derive(Debug, Default)]
 pub(super) struct Connector {
+    /// These replace the system's CAs.
     pub roots: Option<Vec<Certificate>>,
+    /// An access key ID that is not ASCII.
+    pub key_id: Option<String>,
 }
 
 impl HttpConnector for Connector {
@@ -98,7 +103,7 @@ impl Connector {
         let stall = duration(Key::Timeout)?.unwrap_or(Duration::from_secs(30));
         let connect = duration(Key::ConnectTimeout)?.unwrap_or(stall);
         let excludes = setting(options, Key::ProxyExcludes, reqwest::NoProxy::from_string)?;
-        let proxy = setting(options, Key::ProxyUrl, |url| reqwest::Proxy::all(url).ok())?;
+        let proxy = setting(options, Key::ProxyUrl, parse_proxy)?;
         let proxy = proxy.map(|proxy| proxy.no_proxy(excludes));
         let proxy_ca = setting(options, Key::ProxyCaCertificate, |pem| {
             Certificate::from_pem(pem.as_bytes()).ok()
@@ -128,7 +133,30 @@ impl Connector {
                 .or_else(|_| with_own_roots())
         };
         let client = client.map_err(|error| Failure::Request(with_causes(&error)))?;
-        Ok(Service { client, stall })
+        let key_id = self.key_id.clone();
+        Ok(Service {
+            client,
+            stall,
+            key_id,
+        })
+    }
+}
+
+/// Released versions connect directly if the scheme is not supported, so that must not prevent a start.
+fn parse_proxy(text: &str) -> Option<reqwest::Proxy> {
+    const SCHEMES: [&str; 6] = ["http", "https", "socks4", "socks4a", "socks5", "socks5h"];
+    let proxy = reqwest::Proxy::all(text).ok()?;
+    match reqwest::Url::parse(text) {
+        // `HOST:PORT` means HTTP, but parses as a URL without a host.
+        Ok(url) if url.has_host() && !SCHEMES.contains(&url.scheme()) => {
+            tracing::warn!(
+                scheme = url.scheme(),
+                "connecting directly: the scheme of AWS_PROXY_URL is not supported"
+            );
+            // Without any proxy, the client would use the one in `HTTPS_PROXY`.
+            Some(reqwest::Proxy::custom(|_| None::<reqwest::Url>))
+        }
+        _ => Some(proxy),
     }
 }
 
@@ -136,12 +164,17 @@ impl Connector {
 struct Service {
     client: reqwest::Client,
     stall: Duration,
+    key_id: Option<String>,
 }
 
 #[async_trait::async_trait]
 impl HttpService for Service {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
+        if let Some((key_id, header)) = self.key_id.as_ref().zip(parts.headers.get_mut(AUTHORIZATION)) {
+            let text = String::from_utf8_lossy(header.as_bytes()).replacen(KEY_ID_PLACEHOLDER, key_id, 1);
+            *header = HeaderValue::from_bytes(text.as_bytes()).expect("the ID was checked");
+        }
         let refusal = parts.extensions.get::<Refusal>().cloned();
         let length = body.content_length();
         let (progress, mut sent) = watch::channel(0);
