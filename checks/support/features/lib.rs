@@ -5,4 +5,4 @@
 
 // Cargo would otherwise warn that these dependencies are unused.
 #[cfg(feature = "as-tested")]
-use {nom as _, quorate as _, quorate_proto as _, scopeguard as _};
+use {nom as _, once_cell as _, quorate as _, quorate_proto as _, scopeguard as _};

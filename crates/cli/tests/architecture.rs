@@ -306,16 +306,19 @@ fn the_tests_reuse_the_build_of_the_demo() {
         let lines = tree.lines().filter(|line| !line.starts_with("quorate-features"));
         lines.map(|line| line.replace(" (*)", "")).collect()
     };
-    let demo = packages(&["--features=as-tested", "--edges=normal,build"]);
-    let tested = packages(&["--workspace"]);
-    assert!(demo.len() > 100);
-    for package in &demo {
-        let name = package.split('[').next().expect("a name");
-        let variants: Vec<_> = tested.iter().filter(|other| other.starts_with(name)).collect();
-        assert!(
-            variants.contains(&package),
-            "the demo builds {package}, but the tests {variants:?}: update checks/support/features/Cargo.toml"
-        );
+    // Build scripts and macros have their own copy of a crate, which could hide a difference in the program's copy.
+    for edges in ["normal,build", "normal,no-proc-macro"] {
+        let demo = packages(&["--features=as-tested", &format!("--edges={edges}")]);
+        let tested = packages(&["--workspace", &format!("--edges={edges},dev")]);
+        assert!(demo.len() > 100);
+        for package in &demo {
+            let name = package.split('[').next().expect("a name");
+            let variants: Vec<_> = tested.iter().filter(|other| other.starts_with(name)).collect();
+            assert!(
+                variants.contains(&package),
+                "the demo builds {package}, but the tests {variants:?}: update checks/support/features/Cargo.toml"
+            );
+        }
     }
 }
 
