@@ -81,17 +81,16 @@ def write_tree(sources: dict[str, bytes]) -> None:
 
 def reuse_dependencies() -> None:
     """Takes the third-party crates from the main build. Only libraries are linked, because Cargo overwrites other files in place."""
-    units = {path.name[-16:] for path in TARGET.glob("debug/.fingerprint/*") if not path.name.startswith("quorate")}
-    for path in TARGET.glob("debug/*/*"):
-        copy = SCRATCH / path.relative_to(TARGET)
-        if path.stem[-16:] in units and not copy.exists():
-            copy.parent.mkdir(parents=True, exist_ok=True)
-            if path.is_dir():
-                shutil.copytree(path, copy)
-            elif path.suffix == ".d":
-                shutil.copy2(path, copy)
-            else:
-                os.link(path, copy)
+
+    def link_or_copy(source: str, copy: str) -> None:
+        (os.link if source.endswith((".rlib", ".rmeta", ".so")) else shutil.copy2)(source, copy)
+
+    units = [path.parent for path in TARGET.glob("debug/build/*/*/fingerprint") if not path.parts[-3].startswith("quorate")]
+    if not units and (TARGET / "debug/quorate").exists():
+        raise Failed(f"{TARGET}/debug has an unknown layout: update reuse_dependencies")
+    for unit in units:
+        if not (copy := SCRATCH / unit.relative_to(TARGET)).exists():
+            shutil.copytree(unit, copy, copy_function=link_or_copy)
 
 
 class Build:
