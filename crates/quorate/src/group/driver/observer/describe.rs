@@ -52,6 +52,23 @@ impl Names {
     }
 }
 
+/// Keeps a name from adding a line, or hiding or reordering the text around it. [`str::escape_debug`] would also escape
+/// combining marks, which scripts such as Devanagari and Thai need.
+fn escape(text: &str) -> String {
+    let mut escaped = String::with_capacity(text.len());
+    for c in text.chars() {
+        let is_format = matches!(c,
+            '\u{ad}' | '\u{61c}' | '\u{180e}' | '\u{200b}'..='\u{200f}' | '\u{202a}'..='\u{202e}'
+            | '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}');
+        if c.is_ascii() || c.is_control() || c.is_whitespace() || is_format {
+            escaped.extend(c.escape_debug());
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped
+}
+
 struct Describer<'a> {
     names: &'a Names,
     /// In order of preference.
@@ -69,7 +86,7 @@ impl Describer<'_> {
         let own = (id == self.names.id).then_some(&self.names.name);
         let mut names = self.descriptions(id).map(|member| &member.name).chain(own);
         match names.find(|name| !name.is_empty()) {
-            Some(name) => name.escape_debug().to_string(),
+            Some(name) => escape(name),
             None => format!("member {:x}", id.0),
         }
     }
@@ -79,7 +96,7 @@ impl Describer<'_> {
             .descriptions(id)
             .next()
             .map(|member| member.addresses.join(", "));
-        addresses.unwrap_or_default().escape_debug().to_string()
+        escape(&addresses.unwrap_or_default())
     }
 
     fn event(&self, term: Term, kind: EventKind) -> String {
@@ -148,7 +165,7 @@ impl Describer<'_> {
             names.join(" and ")
         };
         match event {
-            WitnessEvent::Added => format!("a witness was added at {}", status.location.escape_debug()),
+            WitnessEvent::Added => format!("a witness was added at {}", escape(&status.location)),
             WitnessEvent::Removed => "the witness was removed".to_owned(),
             WitnessEvent::Unusable => {
                 let why = status.problem.map(|problem| problem.to_string());
@@ -242,5 +259,20 @@ fn transfer(reason: TransferReason) -> &'static str {
         TransferReason::FullDisk => "full disk",
         TransferReason::Corrupt => "its data may be corrupt",
         TransferReason::Removed => "removed from the cluster",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::escape;
+
+    #[test]
+    fn a_name_keeps_its_combining_marks_but_cannot_change_other_text() {
+        for name in ["n 1", "नमस्ते", "น้ำ", "e\u{301}"] {
+            assert_eq!(escape(name), name);
+        }
+        for c in "\n\x1b\\\u{85}\u{9b}\u{61c}\u{200b}\u{2028}\u{202e}\u{2066}\u{e0041}".chars() {
+            assert_eq!(escape(&format!("a{c}")), format!("a{}", c.escape_default()));
+        }
     }
 }
