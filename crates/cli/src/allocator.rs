@@ -17,7 +17,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Keeps a server's resident memory close to what it uses. Call this before any thread is started.
 pub fn tune() {
-    // mimalloc keeps freed memory for the product of the first two, in milliseconds. With its default of four
+    // mimalloc keeps freed memory for `purge_delay * arena_purge_mult` milliseconds. With its default of four
     // seconds, a burst of large responses exceeds a small memory limit.
     for (option, value) in [
         (mi_option_purge_delay, 100),
@@ -28,8 +28,8 @@ pub fn tune() {
         unsafe { mi_option_set_default(option, value) };
     }
 
-    // The last option only keeps mimalloc from asking for more huge pages, so the process also opts out. The feature
-    // `no_thp` would do that in every command, and the programs that `lock` starts would inherit it.
+    // `allow_thp` only keeps mimalloc from asking for huge pages. A kernel set to `always` supplies them anyway, unless
+    // the process opts out. The feature `no_thp` would opt out in every command, including those that `lock` starts.
     // If a sandbox refuses the call, the member only needs more memory.
     #[cfg(target_os = "linux")]
     let _ = rustix::thread::disable_transparent_huge_pages(true);
@@ -54,4 +54,30 @@ pub fn fit_to(limit: usize) {
     let _ = std::thread::Builder::new()
         .name("quorate-purge".into())
         .spawn(purge);
+}
+
+#[cfg(test)]
+mod tests {
+    use mimalloc::sys::mi_option_get;
+
+    use super::*;
+
+    #[test]
+    fn freed_memory_is_kept_for_100_ms() {
+        // `tune` needs a process without other threads, so the test runs itself in one.
+        if std::env::var_os("QUORATE_TEST_ALONE").is_none() {
+            let alone = std::process::Command::new(std::env::current_exe().unwrap())
+                .args(["--test-threads=1", "freed_memory_is_kept_for_100_ms"])
+                .env_clear()
+                .env("QUORATE_TEST_ALONE", "1")
+                .output();
+            let report = String::from_utf8(alone.unwrap().stdout).unwrap();
+            return assert!(report.contains(" 1 passed"), "{report}");
+        }
+        tune();
+        // SAFETY: No other thread changes the options.
+        let delay =
+            unsafe { mi_option_get(mi_option_purge_delay) * mi_option_get(mi_option_arena_purge_mult) };
+        assert_eq!(delay, 100);
+    }
 }

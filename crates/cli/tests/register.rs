@@ -5,7 +5,7 @@ use std::process::Output;
 
 use serde_json::{Value, json};
 
-use crate::common::{self, Server, admin, ends, free_port, quorate, says, wait_for};
+use crate::common::{self, Server, admin, ends, free_port, quorate, quorate_ok, says, wait_for};
 
 struct Catalog {
     server: Server,
@@ -134,6 +134,34 @@ async fn a_former_address_is_replaced_or_reported() {
     catalog.put("service/deregister/web?node=127.0.0.7");
     ends(&at("127.0.0.8"), 0, &[]);
     assert_eq!(catalog.addresses("web"), json!(["127.0.0.8"]));
+}
+
+#[tokio::test]
+async fn a_token_or_a_node_outside_ascii_is_a_valid_header() {
+    let catalog = Catalog::start("register-utf-8").await;
+    let web = r#"{"Node": "zürich", "Address": "127.0.0.9", "Service": {"Service": "web"}}"#;
+    assert_eq!(
+        admin::http(&catalog.address, "PUT /v1/catalog/register", &[], web).0,
+        200
+    );
+    let (_, head, _) = admin::http(
+        &catalog.address,
+        "GET /v1/agent/service/web?node=z%C3%BCrich",
+        &[],
+        "",
+    );
+    says(&head, &["x-quorate-node: zürich"]);
+
+    let file = catalog.server.data_dir.with_file_name("db.hcl");
+    fs::write(&file, r#"service { name = "db" }"#).unwrap();
+    let address = format!("--http-addr={}", catalog.address);
+    quorate_ok(&[
+        "register",
+        file.to_str().unwrap(),
+        &address,
+        "--token=zoë:mot-de-passé",
+    ]);
+    assert_eq!(catalog.addresses("db"), json!(["127.0.0.1"]));
 }
 
 #[tokio::test]

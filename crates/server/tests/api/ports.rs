@@ -4,6 +4,8 @@ use std::net::SocketAddr;
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::{Address, Port, Serves};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 
 use crate::support::{Kv, One, Scratch, Watch, channel, get, http, ok, post, put};
@@ -104,6 +106,32 @@ async fn a_client_has_no_more_streams_than_allowed() {
     assert!(!third.is_finished());
     streams.pop();
     third.await.expect("no panic").expect("it is served then");
+}
+
+/// With any limit, however high, h2 would remember twice as many reset streams.
+#[tokio::test]
+async fn no_stream_limit_is_advertised_by_default() {
+    const MAX_CONCURRENT_STREAMS: [u8; 2] = [0, 3];
+    for limit in [None, Some(100)] {
+        let one = One::start_with(|config| {
+            config.max_concurrent_streams = limit.unwrap_or(config.max_concurrent_streams);
+        })
+        .await;
+        let mut socket = TcpStream::connect(one.address).await.expect("a connection");
+        let preface = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
+        socket.write_all(preface).await.expect("sent");
+        let mut head = [0; 9];
+        socket.read_exact(&mut head).await.expect("a frame");
+        let mut settings = vec![0; head[2].into()];
+        socket.read_exact(&mut settings).await.expect("the settings");
+        let advertised = settings
+            .chunks(6)
+            .find_map(|it| it.strip_prefix(&MAX_CONCURRENT_STREAMS));
+        assert_eq!(
+            advertised.map(|it| u32::from_be_bytes(it.try_into().unwrap())),
+            limit
+        );
+    }
 }
 
 #[tokio::test]
