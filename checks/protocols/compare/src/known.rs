@@ -113,7 +113,7 @@ const KNOWN: &[Known] = &[
     },
     Known {
         name: "words about malformed JSON",
-        reason: "each parser has its own",
+        reason: "each parser has its own, and etcd's change with the Go version that builds it",
         matches: |_, difference| {
             let words = ["proto:", "invalid character", "invalid escape", "unexpected EOF"];
             [&difference.left, &difference.right].iter().all(|said| {
