@@ -5,6 +5,7 @@ mod records;
 mod targets;
 
 use std::collections::HashSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -19,6 +20,8 @@ pub(crate) use targets::Cache;
 
 /// A member that cannot answer says so before the resolver gives up.
 const TIMEOUT: Duration = Duration::from_millis(1500);
+/// Where the header has the number of additional records.
+const ADDITIONAL_COUNT: Range<usize> = 10..12;
 const MIN_UDP_BYTES: u16 = 512;
 /// The size of the queries that a member accepts.
 const OWN_UDP_BYTES: u16 = 1232;
@@ -51,7 +54,8 @@ impl Frontend {
             let mut reply = Packet::new_reply(u16::from_be_bytes([header[0], header[1]]));
             // One question, and perhaps EDNS. The parser would allocate for any counts.
             let has_one_question = matches!(header[4..], [0, 1, 0, 0, 0, 0, 0, 0 | 1]);
-            let Some(query) = has_one_question.then(|| Packet::parse(message).ok()).flatten() else {
+            let mut copy = Vec::new();
+            let Some(query) = has_one_question.then(|| parse(message, &mut copy)).flatten() else {
                 *reply.rcode_mut() = RCODE::FormatError;
                 return reply.build_bytes_vec().ok();
             };
@@ -199,6 +203,17 @@ impl Frontend {
         answers.retain(|(record, _)| record.match_qtype(question.qtype));
         Ok(answers)
     }
+}
+
+/// Parses a query, without its additional record if that is malformed: earlier releases served many such queries.
+/// The result may borrow from `copy`.
+fn parse<'a>(message: &'a [u8], copy: &'a mut Vec<u8>) -> Option<Packet<'a>> {
+    if let Ok(query) = Packet::parse(message) {
+        return Some(query);
+    }
+    copy.extend_from_slice(message);
+    copy[ADDITIONAL_COUNT].fill(0);
+    Packet::parse(copy).ok()
 }
 
 /// Encodes a reply with as many answers as fit.

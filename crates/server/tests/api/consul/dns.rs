@@ -135,6 +135,21 @@ async fn names_resolve_to_the_instances_that_are_not_critical() {
 }
 
 #[tokio::test]
+async fn a_malformed_additional_record_is_ignored() {
+    let (one, consul) = start_with(options(), |_| {}).await;
+    consul
+        .register(json!({"Name": "web", "Address": "127.0.0.2"}))
+        .await;
+    let mut query = query("web.service.consul", TYPE::A);
+    query[11] = 1;
+    // An EDNS record whose owner is not the root.
+    query.extend(b"\x01a\0\0\x29\x04\xd0\0\0\0\0\0\0");
+    let server = one.server.dns_addresses()[0];
+    assert_eq!(summary(&udp(server, &query).await), "127.0.0.2");
+    assert_eq!(summary(&tcp(server, &query).await), "127.0.0.2");
+}
+
+#[tokio::test]
 async fn a_truncated_answer_is_complete_over_tcp() {
     let (one, consul) = start_with(options(), |_| {}).await;
     for n in 0..400 {
