@@ -43,6 +43,7 @@ use crate::caller::{self, Peer};
 use crate::calls::Calls;
 use crate::errors::status;
 use crate::handles::Handles;
+use crate::lenient::{self, LenientBody};
 use crate::time_limit::{self, Timers};
 use crate::transfer::{Admitted, Outgoing};
 pub(crate) use encoder::header_of;
@@ -170,7 +171,8 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 }
 
 /// Serves a gRPC call: the common ones on the fast path, the others through `routes`.
-pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request<Incoming>) -> GrpcResponse {
+pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, request: Request<Incoming>) -> GrpcResponse {
+    let mut request = request.map(LenientBody);
     let call = unary::Call::of(&request);
     // The common calls have the address from `api`. They need only the name in the client's certificate, and most
     // clients have none.
@@ -192,7 +194,13 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
             return Box::pin(std::future::ready(Ok(status.into_http())));
         }
     };
-    let request = request.map(|body| Body::new(Admitted::grpc(calls.request(&call, Body::new(body)), &api)));
+    let request = request.map(|body| {
+        let mut body = calls.request(&call, Body::new(body));
+        if calls.has_one_request(uri.path()) {
+            body = lenient::first_message(body);
+        }
+        Body::new(Admitted::grpc(body, &api))
+    });
     let answer = if uri.path() == concurrency::OBSERVE {
         Either::Left(Box::pin(concurrency::observe(api.clone(), request)).map(Ok))
     } else if uri.path() == time_to_live::PATH {

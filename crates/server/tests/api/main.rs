@@ -17,6 +17,7 @@ mod gateway;
 mod keyspaces;
 mod kv;
 mod lease;
+mod lenient;
 mod lifecycle;
 mod limits;
 mod live;

@@ -67,7 +67,7 @@ pub async fn narrow(address: SocketAddr) -> Channel {
         .expect("a connection")
 }
 
-fn framed(message: &impl Message) -> Bytes {
+pub fn framed(message: &impl Message) -> Bytes {
     let length = u32::try_from(message.encoded_len()).unwrap().to_be_bytes();
     Bytes::from([&[0], &length[..], &message.encode_to_vec()].concat())
 }
