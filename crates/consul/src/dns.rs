@@ -205,8 +205,8 @@ impl Frontend {
     }
 }
 
-/// Parses a query, without its additional record if that is malformed: earlier releases served many such queries.
-/// The result may borrow from `copy`.
+/// Parses a query, without its additional record if that is malformed. Earlier releases accepted some records that the
+/// parser now refuses, such as an EDNS record whose owner is not the root. The result may borrow from `copy`.
 fn parse<'a>(message: &'a [u8], copy: &'a mut Vec<u8>) -> Option<Packet<'a>> {
     if let Ok(query) = Packet::parse(message) {
         return Some(query);

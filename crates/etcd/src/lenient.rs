@@ -14,8 +14,8 @@ use crate::calls::Messages;
 
 /// A request body that ends normally if its HTTP/1.1 trailer has a bare line feed.
 ///
-/// The trailer follows the last chunk, so the body is complete. hyper reads nothing more from that connection, so
-/// no request can be smuggled past a proxy that takes the line feed for the end of the trailer.
+/// The trailer follows the last chunk, so the body is complete. hyper parses no further request on that connection,
+/// so none can be smuggled past a proxy that takes the line feed for the end of the trailer.
 #[derive(Debug)]
 pub struct LenientBody(pub Incoming);
 
@@ -52,6 +52,8 @@ fn is_bare_line_feed_in_trailer(error: &hyper::Error) -> bool {
 }
 
 /// Discards all data after the first gRPC message. The body still ends only when the client ends it.
+///
+/// The calls in `grpc::unary` do not use this, since they have always refused a second message.
 pub(crate) fn first_message(body: tonic::body::Body) -> tonic::body::Body {
     let (mut messages, mut has_ended) = (Messages::default(), false);
     tonic::body::Body::new(body.map_frame(move |frame| {

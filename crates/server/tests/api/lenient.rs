@@ -34,7 +34,7 @@ async fn call(one: &One, path: &str, bytes: &[u8], size: usize) -> Code {
 async fn a_call_that_takes_one_message_ignores_the_next() {
     const GRANT: &str = "/etcdserverpb.Lease/LeaseGrant";
     let one = One::start().await;
-    let grant = |id| framed(&pb::LeaseGrantRequest { ttl: 60, id });
+    let grant = |id| framed(&pb::LeaseGrantRequest { ttl: 3600, id });
     for (id, size) in [(1, 1), (2, 7), (3, 100)] {
         let two = [grant(id), grant(9)].concat();
         assert_eq!(call(&one, GRANT, &two, size).await, Code::Ok, "{size}");
@@ -57,7 +57,7 @@ async fn a_call_that_takes_one_message_ignores_the_next() {
 pub async fn send_with_bad_trailer(mut stream: TcpStream, head: &str, body: &[u8]) -> String {
     let length = body.len();
     let head = format!("{head}\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n{length:x}\r\n");
-    let end = b"\r\n0\r\na: 1\nb: 2\r\n\r\nGET /version HTTP/1.1\r\nhost: a\r\n\r\n";
+    let end = b"\r\n0\r\na: 1\n\r\n\r\nGET /version HTTP/1.1\r\nhost: a\r\n\r\n";
     let sent = [head.as_bytes(), body, end].concat();
     stream.write_all(&sent).await.unwrap();
     let mut received = Vec::new();
