@@ -7,6 +7,7 @@ mod concurrency;
 mod downgrade;
 mod encoder;
 pub(crate) mod failures;
+mod first_message;
 mod health;
 mod kv;
 mod lease;
@@ -43,10 +44,10 @@ use crate::caller::{self, Peer};
 use crate::calls::Calls;
 use crate::errors::status;
 use crate::handles::Handles;
-use crate::lenient::{self, LenientBody};
 use crate::time_limit::{self, Timers};
 use crate::transfer::{Admitted, Outgoing};
 pub(crate) use encoder::header_of;
+use first_message::first_message;
 pub(crate) use kv::Reply;
 pub(crate) use lease::time_to_live;
 use watch::FrameCache;
@@ -171,8 +172,7 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 }
 
 /// Serves a gRPC call: the common ones on the fast path, the others through `routes`.
-pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, request: Request<Incoming>) -> GrpcResponse {
-    let mut request = request.map(LenientBody);
+pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request<Incoming>) -> GrpcResponse {
     let call = unary::Call::of(&request);
     // The common calls have the address from `api`. They need only the name in the client's certificate, and most
     // clients have none.
@@ -197,7 +197,7 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, request: Request<Inc
     let request = request.map(|body| {
         let mut body = calls.request(&call, Body::new(body));
         if calls.has_one_request(uri.path()) {
-            body = lenient::first_message(body);
+            body = first_message(body);
         }
         Body::new(Admitted::grpc(body, &api))
     });

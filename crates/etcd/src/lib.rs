@@ -7,7 +7,6 @@
 //! | `gateway` | JSON over HTTP and WebSocket, through the same services |
 //! | `caller`, `errors` | Credentials from headers; errors as gRPC statuses |
 //! | `transfer`, `time_limit` | The memory budget and the deadline of a call |
-//! | `lenient` | Request bodies that violate their protocol |
 //! | `calls` | The `grpc_server_*` metrics |
 //!
 //! Responses follow etcd 3.6 in status codes, texts and JSON. `docs/reference/compatibility.md` lists the
@@ -19,7 +18,6 @@ mod errors;
 mod gateway;
 mod grpc;
 mod handles;
-mod lenient;
 mod time_limit;
 mod transfer;
 
@@ -42,8 +40,6 @@ pub use caller::Peer;
 #[doc(hidden)]
 pub use gateway::ChunkJoiner;
 pub use grpc::{GrpcResponse, is_grpc};
-#[doc(hidden)]
-pub use lenient::LenientBody;
 pub use quorate_backup::CLUSTER_VERSION;
 
 /// The version that clients are told. Some parse every dotted part as a number, so it is a plain 3.6 release

@@ -38,8 +38,6 @@ pub use http::consul::ConsulPort;
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
 pub use quorate_consul::Options as ConsulOptions;
-#[doc(hidden)]
-pub use quorate_etcd::LenientBody;
 pub use quorate_replica::{
     AuthOptions, ConsistencyChecks, Jwt, JwtError, JwtOptions, KvMachine, MemoryLimit, Retention, ids,
     machine, recover,

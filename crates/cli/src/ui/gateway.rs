@@ -19,7 +19,6 @@ use quorate_admin::wire::{Failure, Frame, HTTP_PREFIX};
 use quorate_client::{Cluster, Error, Login};
 use quorate_console::http::{self, Frames};
 use quorate_console::pages;
-use quorate_server::LenientBody;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -69,8 +68,7 @@ impl Gateway {
             let gateway = self.clone();
             let service = service_fn(move |request: Request<_>| {
                 let gateway = gateway.clone();
-                let request = request.map(LenientBody).map(Body::new);
-                async move { Ok::<_, Infallible>(gateway.route(request).await) }
+                async move { Ok::<_, Infallible>(gateway.route(request.map(Body::new)).await) }
             });
             tasks.spawn(async move {
                 // A browser closes connections whenever it likes.

@@ -20,7 +20,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
 use quorate::when_woken;
 use quorate_admin::wire::GRPC_METHOD;
-use quorate_etcd::{ChunkJoiner, GrpcResponse, LenientBody, Peer, is_grpc};
+use quorate_etcd::{ChunkJoiner, GrpcResponse, Peer, is_grpc};
 use quorate_replica::budget::Link;
 use tokio::sync::watch;
 
@@ -142,7 +142,7 @@ impl Service<Request<Incoming>> for ConnectionService {
                     address: self.peer.address,
                     link: self.peer.link.clone(),
                 };
-                let response = consul.serve(peer, &self.socket, request.map(body));
+                let response = consul.serve(peer, &self.socket, request.map(Body::new));
                 let Some(keeps_alive) = keeps_alive else {
                     return response;
                 };
@@ -167,12 +167,8 @@ impl Service<Request<Incoming>> for ConnectionService {
         }
         request.extensions_mut().insert(self.peer.clone());
         request.extensions_mut().insert(self.joiner.clone());
-        Box::pin(TowerToHyperService::new(router.clone()).call(request.map(body)))
+        Box::pin(TowerToHyperService::new(router.clone()).call(request.map(Body::new)))
     }
-}
-
-pub(super) fn body(incoming: Incoming) -> Body {
-    Body::new(LenientBody(incoming))
 }
 
 /// The protocols are boxed, so that a parked connection has the memory of neither.

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::http::request::Parts;
 use axum::response::{IntoResponse, Redirect, Response};
@@ -14,7 +15,7 @@ use quorate_console::{Console, pages};
 use quorate_etcd::{GrpcResponse, Peer};
 use quorate_replica::{Caller, Code};
 
-use super::{Context, Ctx, connection, not_found, origins, page, refuse_origin};
+use super::{Context, Ctx, not_found, origins, page, refuse_origin};
 
 impl Context {
     /// The admin API on this thread.
@@ -95,7 +96,7 @@ async fn call(State(ctx): Ctx, request: Request) -> Response {
 
 pub(super) fn serve_grpc(ctx: &Arc<Context>, peer: &Peer, request: Request<Incoming>) -> GrpcResponse {
     let (console, client) = (ctx.console(), client(peer));
-    Box::pin(async move { Ok(console.serve_grpc(&client, request.map(connection::body)).await) })
+    Box::pin(async move { Ok(console.serve_grpc(&client, request.map(Body::new)).await) })
 }
 
 fn client(peer: &Peer) -> Client {

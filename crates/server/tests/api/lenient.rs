@@ -4,8 +4,6 @@ use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
 use quorate_proto::etcdserverpb as pb;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tonic::body::Body;
 use tonic::codegen::{Service, http};
 use tonic::{Code, Status};
@@ -50,40 +48,4 @@ async fn a_call_that_takes_one_message_ignores_the_next() {
     let empty = framed(&pb::SnapshotRequest::default()).repeat(2);
     let snapshot = call(&one, "/etcdserverpb.Maintenance/Snapshot", &empty, 100);
     assert_eq!(snapshot.await, Code::Ok);
-}
-
-/// Sends a chunked request whose trailer has a bare line feed, and then a second request. Returns everything that
-/// arrives until the server closes the connection.
-pub async fn send_with_bad_trailer(mut stream: TcpStream, head: &str, body: &[u8]) -> String {
-    let length = body.len();
-    let head = format!("{head}\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n{length:x}\r\n");
-    let end = b"\r\n0\r\na: 1\n\r\n\r\nGET /version HTTP/1.1\r\nhost: a\r\n\r\n";
-    let sent = [head.as_bytes(), body, end].concat();
-    stream.write_all(&sent).await.unwrap();
-    let mut received = Vec::new();
-    in_time(stream.read_to_end(&mut received)).await.unwrap();
-    String::from_utf8_lossy(&received).into_owned()
-}
-
-/// A proxy may disagree about where such a request ends, so nothing after it may be served.
-#[tokio::test]
-async fn a_request_with_a_bare_line_feed_in_its_trailer_is_the_last_of_its_connection() {
-    let one = One::start().await;
-    let put = pb::PutRequest {
-        key: "b".into(),
-        ..Default::default()
-    };
-    let grpc = "POST /etcdserverpb.KV/Put HTTP/1.1\r\ncontent-type: application/grpc";
-    for (head, body, key) in [
-        ("POST /v3/kv/put HTTP/1.1", &br#"{"key":"YQ=="}"#[..], "YQ=="),
-        (grpc, &framed(&put), "Yg=="),
-    ] {
-        let stream = TcpStream::connect(one.address).await.unwrap();
-        let received = send_with_bad_trailer(stream, head, body).await;
-        assert!(received.starts_with("HTTP/1.1 200"), "{received}");
-        assert_eq!(received.matches("HTTP/1.1 ").count(), 1, "{received}");
-        let range = format!(r#"{{"key":"{key}"}}"#);
-        let (_, found) = http(one.address, "POST", "/v3/kv/range", &range).await;
-        assert!(found.contains(key), "{found}");
-    }
 }

@@ -11,7 +11,6 @@ use tokio::net::TcpStream;
 
 use super::client::{Client, MAX_VALUE, base64, op, set};
 use super::{options, start, start_with, until_blocked};
-use crate::lenient::send_with_bad_trailer;
 use crate::memory::{NEVER, metric_when};
 use crate::support::{One, get, in_time, ok};
 use crate::zookeeper::limits::all_released;
@@ -138,16 +137,6 @@ async fn malformed_requests_get_consuls_status_and_change_nothing() {
         assert!(!rest(stream).await.starts_with("HTTP/1.1 200"));
     }
     assert_eq!(revision(&one).await, before);
-}
-
-#[tokio::test]
-async fn a_bare_line_feed_in_a_trailer_ends_the_value_and_the_connection() {
-    let (_one, consul) = start().await;
-    let stream = TcpStream::connect(consul.address).await.unwrap();
-    let received = send_with_bad_trailer(stream, "PUT /v1/kv/a HTTP/1.1", b"12345").await;
-    assert!(received.starts_with("HTTP/1.1 200"), "{received}");
-    assert_eq!(received.matches("HTTP/1.1 ").count(), 1, "{received}");
-    assert!(consul.get("kv/a?raw").await.body == b"12345"[..]);
 }
 
 #[tokio::test]
