@@ -7,11 +7,11 @@ mod concurrency;
 mod downgrade;
 mod encoder;
 pub(crate) mod failures;
-mod first_message;
 mod health;
 mod kv;
 mod lease;
 mod maintenance;
+pub(crate) mod single_request;
 pub(crate) mod slow;
 mod snapshot;
 pub(crate) mod unary;
@@ -47,7 +47,6 @@ use crate::handles::Handles;
 use crate::time_limit::{self, Timers};
 use crate::transfer::{Admitted, Outgoing};
 pub(crate) use encoder::header_of;
-use first_message::first_message;
 pub(crate) use kv::Reply;
 pub(crate) use lease::time_to_live;
 use watch::FrameCache;
@@ -194,17 +193,15 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
             return Box::pin(std::future::ready(Ok(status.into_http())));
         }
     };
-    let request = request.map(|body| {
-        let mut body = calls.request(&call, Body::new(body));
-        if calls.has_one_request(uri.path()) {
-            body = first_message(body);
-        }
-        Body::new(Admitted::grpc(body, &api))
-    });
+    let mut request = request.map(|body| calls.request(&call, Body::new(body)));
+    if calls.has_one_request(uri.path()) {
+        request = single_request::lenient(request);
+    }
+    let request = request.map(|body| Body::new(Admitted::grpc(body, &api)));
     let answer = if uri.path() == concurrency::OBSERVE {
         Either::Left(Box::pin(concurrency::observe(api.clone(), request)).map(Ok))
     } else if uri.path() == time_to_live::PATH {
-        let served = time_to_live::serve(api.clone(), caller.clone(), request);
+        let served = time_to_live::serve(api.clone(), request);
         Either::Right(Either::Left(Box::pin(served).map(Ok)))
     } else {
         Either::Right(Either::Right(routes.clone().call(request)))
