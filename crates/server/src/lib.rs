@@ -35,6 +35,8 @@ pub use config::{
     peer_url,
 };
 pub use http::consul::ConsulPort;
+#[doc(hidden)]
+pub use http::trailers::LenientTrailers;
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
 pub use quorate_consul::Options as ConsulOptions;

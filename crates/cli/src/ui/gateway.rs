@@ -19,6 +19,7 @@ use quorate_admin::wire::{Failure, Frame, HTTP_PREFIX};
 use quorate_client::{Cluster, Error, Login};
 use quorate_console::http::{self, Frames};
 use quorate_console::pages;
+use quorate_server::LenientTrailers;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -73,7 +74,7 @@ impl Gateway {
             tasks.spawn(async move {
                 // A browser closes connections whenever it likes.
                 let _ = http1::Builder::new()
-                    .serve_connection(TokioIo::new(stream), service)
+                    .serve_connection(TokioIo::new(LenientTrailers::new(stream)), service)
                     .await;
             });
         }

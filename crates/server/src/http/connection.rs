@@ -28,6 +28,7 @@ use super::authority::{AnyAuthority, PREFACE};
 use super::consul::{Consul, may_block};
 use super::cork::{Cork, drive};
 use super::parked::{self, Parked, Parking};
+use super::trailers::LenientTrailers;
 use super::{Context, console, not_found, routes};
 use crate::config::Serves;
 use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
@@ -199,11 +200,12 @@ async fn serve_http1(
 ) -> Option<(Parked, Vec<u8>)> {
     let (socket, _memory) = (&service.socket, service.peer.link.overhead(HTTP1_BYTES));
     let is_consul = matches!(service.handler.api, Api::Consul(_));
+    let io = LenientTrailers::new(service.joiner.wrap(socket.clone()));
     let mut connection = http1::Builder::new()
         // A client may be silent between two requests for as long as it likes.
         .header_read_timeout(None)
         .half_close(is_consul)
-        .serve_connection(TokioIo::new(service.joiner.wrap(socket.clone())), service.clone())
+        .serve_connection(TokioIo::new(io), service.clone())
         .with_upgrades();
     let mut stopping = pin!(when_woken(async { drop(stop.wait_for(|stop| *stop).await) }).fuse());
     let served = poll_fn(|cx| {
@@ -226,7 +228,9 @@ async fn serve_http1(
         Poll::Pending
     });
     let query = drive(pin!(served), socket).await?;
-    Some((query, connection.into_parts()?.read_buf.to_vec()))
+    let parts = connection.into_parts()?;
+    let unread = parts.io.into_inner().into_unread();
+    Some((query, [&parts.read_buf[..], &unread].concat()))
 }
 
 async fn serve_http2(service: &Arc<ConnectionService>, stop: &mut watch::Receiver<bool>) {
