@@ -82,7 +82,7 @@ async fn a_request_with_a_bare_line_feed_is_served_with_its_trailer_and_is_the_l
     }
 }
 
-/// The second request has a bare line feed, which is found only if the first was followed to its exact end.
+/// The bare line feed is found only if each earlier request was followed to its exact end.
 #[tokio::test(start_paused = true)]
 async fn every_framing_that_hyper_accepts_is_followed_and_no_body_changes() {
     let length = DECOY.len();
@@ -115,8 +115,10 @@ async fn every_framing_that_hyper_accepts_is_followed_and_no_body_changes() {
     ] {
         for (before, line_end) in [("", "\r\n"), ("\r\n\n", "\r\n"), ("", "\n")] {
             let head = format!("PUT / HTTP/1.1\r\n{fields}\r\n").replace("\r\n", line_end);
-            let input = format!("{before}{head}{sent}{CHUNKED}0\r\na: 1\n\r\n\r\n{NEXT}");
-            expect(&input, &[body, "1"]).await;
+            let request = format!("{before}{head}{sent}");
+            let input =
+                format!("{NEXT}{request}{CHUNKED}0\r\n\r\n{request}{CHUNKED}0\r\na: 1\n\r\n\r\n{NEXT}");
+            expect(&input, &["next", body, "", body, "1"]).await;
         }
     }
     // hyper ends the connection after a request with both fields.
