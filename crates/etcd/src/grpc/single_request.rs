@@ -1,6 +1,6 @@
 //! Serves two protocol violations in a call that takes one message, as earlier releases did. A second message is
 //! discarded, and trailers count as metadata. tonic would refuse the first and ignore the second.
-//! The calls in [`unary`](super::unary) have never done either.
+//! The calls in [`unary`](super::unary) have never done either, and `Observe` has never read trailers.
 
 use std::sync::{Arc, OnceLock};
 

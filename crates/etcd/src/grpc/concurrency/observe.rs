@@ -38,8 +38,6 @@ pub(crate) async fn observe(api: Api, request: http::Request<Body>) -> http::Res
             .message()
             .await?
             .ok_or_else(|| Status::internal("Missing request message."))?;
-        // The caller may be named in the trailers.
-        requests.trailers().await?;
         api.observe(tonic::Request::from_http(http::Request::from_parts(
             parts, message,
         )))
