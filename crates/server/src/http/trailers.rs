@@ -1,18 +1,20 @@
 //! [`LenientTrailers`] serves an HTTP/1.1 request whose trailer has a bare line feed, as earlier releases did.
 //!
 //! hyper refuses such a request, because a proxy may disagree about where it ends, which permits request smuggling.
-//! Here the line feed gets its carriage return, and the input ends with that trailer. So no later byte is ever
-//! parsed as a request.
+//! Here the line feed gets its carriage return, the connection closes after the response, and all input after
+//! that trailer is discarded. So no later byte is ever parsed as a request.
 
 mod framing;
 #[cfg(test)]
 mod tests;
 
-use std::io;
+use std::future::pending;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
+use std::{io, mem};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::sync::oneshot;
 
 use framing::Framing;
 
@@ -23,24 +25,66 @@ pub struct LenientTrailers<T> {
     framing: Framing,
     /// Input that was read and not passed on. It is unchanged until the reader has asked for the bare line feed.
     held: Vec<u8>,
-    /// Whether only the end of the input is left.
-    has_ended: bool,
+    mode: Mode,
+}
+
+#[derive(Debug)]
+enum Mode {
+    /// No bare line feed has been reached. This reports the first one.
+    Watching(oneshot::Sender<oneshot::Sender<()>>),
+    /// Waits for the confirmation that the connection will close.
+    Reported(oneshot::Receiver<()>),
+    Correcting,
+    /// Nobody confirmed, so the bytes are not HTTP: a WebSocket has taken the socket over.
+    Transparent,
 }
 
 impl<T> LenientTrailers<T> {
-    /// The socket's next byte must begin a request.
-    pub fn new(socket: T) -> LenientTrailers<T> {
-        LenientTrailers {
+    /// The socket's next byte must begin a request. When the future completes, the current request is the last,
+    /// and the caller must shut the connection down gracefully. Dropping the future turns corrections off.
+    pub fn new(socket: T) -> (LenientTrailers<T>, impl Future<Output = ()> + use<T>) {
+        let (report, reported) = oneshot::channel();
+        let lenient = LenientTrailers {
             socket,
             framing: Framing::default(),
             held: Vec::new(),
-            has_ended: false,
-        }
+            mode: Mode::Watching(report),
+        };
+        let last_request = async {
+            match reported.await {
+                Ok(confirm) => _ = confirm.send(()),
+                Err(_) => pending().await,
+            }
+        };
+        (lenient, last_request)
     }
 
     /// The input that was read from the socket and not passed on.
     pub(super) fn into_unread(self) -> Vec<u8> {
         self.held
+    }
+
+    /// Takes one step toward passing on the bare line feed that `held` begins with.
+    fn poll_correct(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()> {
+        match &mut self.mode {
+            Mode::Watching(_) => {
+                let (confirm, confirmed) = oneshot::channel();
+                if let Mode::Watching(report) = mem::replace(&mut self.mode, Mode::Reported(confirmed)) {
+                    // A failure drops `confirm`, which the next step notices.
+                    let _ = report.send(confirm);
+                }
+            }
+            Mode::Reported(confirmed) => {
+                let confirmed = ready!(Pin::new(confirmed).poll(cx));
+                self.mode = confirmed.map_or(Mode::Transparent, |()| Mode::Correcting);
+            }
+            Mode::Correcting => {
+                self.framing.insert_carriage_return();
+                into.put_slice(b"\r");
+            }
+            Mode::Transparent => unreachable!("all input passes"),
+        }
+        Poll::Ready(())
     }
 }
 
@@ -48,33 +92,27 @@ impl<T: AsyncRead + Unpin> AsyncRead for LenientTrailers<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (this, before) = (self.get_mut(), into.filled().len());
         while into.filled().len() == before && into.remaining() > 0 {
-            if this.has_ended {
-                // Closing with unread input would reset the connection, and the client might lose the response.
-                let _ = Pin::new(&mut this.socket).poll_read(cx, into);
-                into.set_filled(before);
-                break;
-            }
+            let passable = |bytes: &[u8], framing: &mut Framing| match this.mode {
+                Mode::Transparent => bytes.len(),
+                _ => framing.advance(bytes),
+            };
             if this.framing.has_ended() {
-                // hyper aborts a request if the input ends before the response, but does not look while it has
-                // unparsed input. An empty line between requests means nothing.
-                into.put_slice(b"\n");
-                this.has_ended = true;
-            } else if this.held.is_empty() {
+                // Later input is discarded. Reading it shows when the client has gone.
+                this.held = Vec::new();
+            }
+            if this.held.is_empty() {
                 ready!(Pin::new(&mut this.socket).poll_read(cx, into))?;
                 let read = &into.filled()[before..];
                 if read.is_empty() {
                     break;
                 }
-                let passed = this.framing.advance(read);
+                let passed = passable(read, &mut this.framing);
                 this.held.extend_from_slice(&read[passed..]);
                 into.set_filled(before + passed);
             } else {
                 let offered = &this.held[..this.held.len().min(into.remaining())];
-                match this.framing.advance(offered) {
-                    0 => {
-                        this.framing.insert_carriage_return();
-                        into.put_slice(b"\r");
-                    }
+                match passable(offered, &mut this.framing) {
+                    0 => ready!(this.poll_correct(cx, into)),
                     passed => into.put_slice(this.held.drain(..passed).as_slice()),
                 }
             }

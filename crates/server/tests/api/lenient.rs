@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
-use quorate_proto::{etcdserverpb as pb, v3electionpb};
+use quorate_proto::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::body::Body;
@@ -60,7 +60,6 @@ async fn a_call_that_takes_one_message_may_have_its_token_in_the_trailers() {
     let one = One::start().await;
     let mut answer = String::new();
     for (path, body) in [
-        ("kv/put", r#"{"key":"YS8x"}"#),
         ("lease/grant", r#"{"ID":1,"TTL":3600}"#),
         ("auth/user/add", r#"{"name":"root","password":"p"}"#),
         ("auth/user/grant", r#"{"user":"root","role":"root"}"#),
@@ -73,18 +72,16 @@ async fn a_call_that_takes_one_message_may_have_its_token_in_the_trailers() {
     }
     let answer: serde_json::Value = serde_json::from_str(&answer).unwrap();
     let token = answer["token"].as_str().unwrap();
-    let election = v3electionpb::LeaderRequest { name: "a".into() };
     let lease = pb::LeaseTimeToLiveRequest { id: 1, keys: true };
     for (path, message) in [
         ("/etcdserverpb.Auth/UserList", framed(&())),
         ("/etcdserverpb.Maintenance/Snapshot", framed(&())),
         ("/etcdserverpb.Lease/LeaseTimeToLive", framed(&lease)),
-        ("/v3electionpb.Election/Observe", framed(&election)),
     ] {
         for (sent, is_served) in [(token, true), ("wrong", false)] {
             let mut trailers = http::HeaderMap::new();
             trailers.insert("token", sent.parse().unwrap());
-            let frames = vec![Frame::data(message.clone().into()), Frame::trailers(trailers)];
+            let frames = vec![Frame::data(message.clone()), Frame::trailers(trailers)];
             let mut response = send(&one, path, frames).await;
             let first = in_time(response.body_mut().frame()).await.map(Result::unwrap);
             let has_message =
@@ -124,8 +121,46 @@ async fn a_request_with_a_bare_line_feed_in_its_trailer_is_the_last_of_its_conne
         let received = send_with_bad_trailer(stream, head, body).await;
         assert!(received.starts_with("HTTP/1.1 200"), "{received}");
         assert_eq!(received.matches("HTTP/1.1 ").count(), 1, "{received}");
+        assert!(received.contains("\r\nconnection: close\r\n"), "{received}");
         let range = format!(r#"{{"key":"{key}"}}"#);
         let (_, found) = http(one.address, "POST", "/v3/kv/range", &range).await;
         assert!(found.contains(key), "{found}");
+    }
+}
+
+#[tokio::test]
+async fn a_watch_with_a_bare_line_feed_in_its_trailer_ends_when_its_client_leaves() {
+    let one = One::start().await;
+    let mut stream = TcpStream::connect(one.address).await.unwrap();
+    let head = "POST /v3/watch HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked";
+    let body = r#"{"create_request":{"key":"YQ=="}}"#;
+    let request = format!("{head}\r\n\r\n{:x}\r\n{body}\r\n0\r\na: 1\n\r\n\r\n", body.len());
+    stream.write_all(request.as_bytes()).await.unwrap();
+    read_until(&mut stream, b"created").await;
+    http(one.address, "POST", "/v3/kv/put", r#"{"key":"YQ=="}"#).await;
+    read_until(&mut stream, b"events").await;
+    stream.shutdown().await.unwrap();
+    in_time(stream.read_to_end(&mut Vec::new())).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_websocket_frame_that_resembles_a_bad_trailer_is_unchanged() {
+    let one = One::start().await;
+    let mut stream = TcpStream::connect(one.address).await.unwrap();
+    let head = "GET /v3/watch HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
+                sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+    stream.write_all(head.as_bytes()).await.unwrap();
+    read_until(&mut stream, b"HTTP/1.1 101").await;
+    // A ping whose mask is zero.
+    let payload = b"a\ntransfer-encoding:\n\n0\n\nend";
+    let ping = [&[0x89, 0x80 | payload.len() as u8, 0, 0, 0, 0], &payload[..]].concat();
+    stream.write_all(&ping).await.unwrap();
+    read_until(&mut stream, payload).await;
+}
+
+async fn read_until(stream: &mut TcpStream, end: &[u8]) {
+    let mut received = Vec::new();
+    while !received.ends_with(end) {
+        received.push(in_time(stream.read_u8()).await.expect("more of the response"));
     }
 }

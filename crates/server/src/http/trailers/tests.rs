@@ -1,8 +1,11 @@
 use std::convert::Infallible;
+use std::future::pending;
+use std::pin::pin;
 use std::sync::Mutex;
 
 use axum::body::Body;
 use axum::http::{Request, Response};
+use futures_util::FutureExt;
 use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use hyper::server::conn::http1;
@@ -34,11 +37,20 @@ async fn received(input: &str, piece: usize) -> Vec<String> {
         requests.lock().unwrap().push(body + &values);
         Ok::<_, Infallible>(Response::new(Body::empty()))
     });
+    let serving = async {
+        let (io, last_request) = LenientTrailers::new(server);
+        let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(io), service));
+        tokio::select! {
+            ended = &mut connection => return ended,
+            () = last_request => connection.as_mut().graceful_shutdown(),
+        }
+        connection.await
+    };
     let (mut reader, mut writer) = tokio::io::split(client);
     let mut responses = String::new();
     let exchange = async {
         tokio::join!(
-            http1::Builder::new().serve_connection(TokioIo::new(LenientTrailers::new(server)), service),
+            serving,
             writer.write_all(input.as_bytes()),
             reader.read_to_string(&mut responses),
         )
@@ -142,4 +154,28 @@ async fn a_bare_line_feed_elsewhere_in_a_chunked_body_is_refused() {
     ] {
         expect(&format!("{CHUNKED}{chunks}{NEXT}"), &[]).await;
     }
+}
+
+const BAD: &str = "0\r\na: 1\n\r\n";
+
+#[tokio::test]
+async fn input_after_a_corrected_trailer_is_discarded() {
+    let input = format!("{CHUNKED}{BAD}{}", NEXT.repeat(100));
+    let (mut io, last_request) = LenientTrailers::new(input.as_bytes());
+    let mut read = String::new();
+    tokio::select! {
+        ended = io.read_to_string(&mut read) => assert_eq!(ended.unwrap(), read.len()),
+        () = last_request.then(|()| pending()) => {}
+    }
+    assert_eq!(read, format!("{CHUNKED}0\r\na: 1\r\n\r\n"));
+}
+
+#[tokio::test]
+async fn nothing_changes_once_another_protocol_has_the_socket() {
+    let input = format!("{CHUNKED}{BAD}{}", DECOY.repeat(100));
+    let (mut io, last_request) = LenientTrailers::new(input.as_bytes());
+    drop(last_request);
+    let mut read = String::new();
+    io.read_to_string(&mut read).await.unwrap();
+    assert_eq!(read, input);
 }
