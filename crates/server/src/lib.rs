@@ -36,7 +36,7 @@ pub use config::{
 };
 pub use http::consul::ConsulPort;
 #[doc(hidden)]
-pub use http::trailers::LenientTrailers;
+pub use http::trailers::{LastRequest, LenientTrailers};
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
 pub use quorate_consul::Options as ConsulOptions;

@@ -2,6 +2,7 @@
 //! admin calls on to a member over gRPC. Paths below `/local/v1/` are its own.
 
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -73,12 +74,12 @@ impl Gateway {
                 async move { Ok::<_, Infallible>(gateway.route(request.map(Body::new)).await) }
             });
             tasks.spawn(async move {
-                let (io, last_request) = LenientTrailers::new(stream);
+                let (io, mut last_request) = LenientTrailers::new(stream);
                 let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(io), service));
                 // A browser closes connections whenever it likes, so errors are ignored.
                 tokio::select! {
                     _ = &mut connection => return,
-                    () = last_request => connection.as_mut().graceful_shutdown(),
+                    () = poll_fn(|cx| last_request.poll_begun(cx)) => connection.as_mut().graceful_shutdown(),
                 }
                 let _ = connection.await;
             });

@@ -200,7 +200,7 @@ async fn serve_http1(
 ) -> Option<(Parked, Vec<u8>)> {
     let (socket, _memory) = (&service.socket, service.peer.link.overhead(HTTP1_BYTES));
     let is_consul = matches!(service.handler.api, Api::Consul(_));
-    let (io, last_request) = LenientTrailers::new(service.joiner.wrap(socket.clone()));
+    let (io, mut last_request) = LenientTrailers::new(service.joiner.wrap(socket.clone()));
     let mut connection = http1::Builder::new()
         // A client may be silent between two requests for as long as it likes.
         .header_read_timeout(None)
@@ -208,14 +208,13 @@ async fn serve_http1(
         .serve_connection(TokioIo::new(io), service.clone())
         .with_upgrades();
     let mut stopping = pin!(when_woken(async { drop(stop.wait_for(|stop| *stop).await) }).fuse());
-    let mut last_request = pin!(last_request.fuse());
     let served = poll_fn(|cx| {
         if let Poll::Ready(ended) = connection.poll_unpin(cx) {
             log_end(ended);
             return Poll::Ready(None);
         }
         // This comes second, because hyper closes at once if it has not read the placeholder.
-        if stopping.poll_unpin(cx).is_ready() || last_request.poll_unpin(cx).is_ready() {
+        if stopping.poll_unpin(cx).is_ready() || last_request.poll_begun(cx).is_ready() {
             Pin::new(&mut connection).graceful_shutdown();
             cx.waker().wake_by_ref();
         }

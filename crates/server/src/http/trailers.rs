@@ -8,11 +8,13 @@ mod framing;
 #[cfg(test)]
 mod tests;
 
-use std::future::pending;
 use std::pin::Pin;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 use std::{io, mem};
 
+use futures_util::FutureExt;
+use futures_util::future::Fuse;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::oneshot;
 
@@ -26,6 +28,8 @@ pub struct LenientTrailers<T> {
     /// Input that was read and not passed on. It is unchanged until the reader has asked for the bare line feed.
     held: Vec<u8>,
     mode: Mode,
+    /// Dangles once the [`LastRequest`] is dropped.
+    serving: Weak<()>,
 }
 
 #[derive(Debug)]
@@ -35,26 +39,42 @@ enum Mode {
     /// Waits for the confirmation that the connection will close.
     Reported(oneshot::Receiver<()>),
     Correcting,
-    /// Nobody confirmed, so the bytes are not HTTP: a WebSocket has taken the socket over.
+    /// The bytes are no longer HTTP: a WebSocket has taken the socket over.
     Transparent,
 }
 
+/// Belongs to the task that serves the HTTP connection. Dropping it turns corrections off.
+#[derive(Debug)]
+pub struct LastRequest {
+    _serving: Arc<()>,
+    reported: Fuse<oneshot::Receiver<oneshot::Sender<()>>>,
+}
+
+impl LastRequest {
+    /// Ready at most once: the current request is the last, and the caller must shut the connection down gracefully.
+    pub fn poll_begun(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Poll::Ready(Ok(confirm)) = self.reported.poll_unpin(cx) else {
+            return Poll::Pending;
+        };
+        let _ = confirm.send(());
+        Poll::Ready(())
+    }
+}
+
 impl<T> LenientTrailers<T> {
-    /// The socket's next byte must begin a request. When the future completes, the current request is the last,
-    /// and the caller must shut the connection down gracefully. Dropping the future turns corrections off.
-    pub fn new(socket: T) -> (LenientTrailers<T>, impl Future<Output = ()> + use<T>) {
-        let (report, reported) = oneshot::channel();
+    /// The socket's next byte must begin a request.
+    pub fn new(socket: T) -> (LenientTrailers<T>, LastRequest) {
+        let ((report, reported), serving) = (oneshot::channel(), Arc::new(()));
         let lenient = LenientTrailers {
             socket,
             framing: Framing::default(),
             held: Vec::new(),
             mode: Mode::Watching(report),
+            serving: Arc::downgrade(&serving),
         };
-        let last_request = async {
-            match reported.await {
-                Ok(confirm) => _ = confirm.send(()),
-                Err(_) => pending().await,
-            }
+        let last_request = LastRequest {
+            _serving: serving,
+            reported: reported.fuse(),
         };
         (lenient, last_request)
     }
@@ -64,19 +84,19 @@ impl<T> LenientTrailers<T> {
         self.held
     }
 
-    /// Takes one step toward passing on the bare line feed that `held` begins with.
+    /// Takes one step toward passing on the bare line feed that `held` begins with. The channels fail only after
+    /// the [`LastRequest`] is dropped, which the caller checks before each step.
     fn poll_correct(&mut self, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<()> {
         match &mut self.mode {
             Mode::Watching(_) => {
                 let (confirm, confirmed) = oneshot::channel();
                 if let Mode::Watching(report) = mem::replace(&mut self.mode, Mode::Reported(confirmed)) {
-                    // A failure drops `confirm`, which the next step notices.
                     let _ = report.send(confirm);
                 }
             }
             Mode::Reported(confirmed) => {
-                let confirmed = ready!(Pin::new(confirmed).poll(cx));
-                self.mode = confirmed.map_or(Mode::Transparent, |()| Mode::Correcting);
+                let _ = ready!(confirmed.poll_unpin(cx));
+                self.mode = Mode::Correcting;
             }
             Mode::Correcting => {
                 self.framing.insert_carriage_return();
@@ -92,6 +112,12 @@ impl<T: AsyncRead + Unpin> AsyncRead for LenientTrailers<T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, into: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let (this, before) = (self.get_mut(), into.filled().len());
         while into.filled().len() == before && into.remaining() > 0 {
+            if this.serving.strong_count() == 0
+                && let Mode::Reported(_) | Mode::Correcting = mem::replace(&mut this.mode, Mode::Transparent)
+            {
+                // The rest of the handshake's own trailer is no frame.
+                (this.held, this.framing) = (Vec::new(), Framing::default());
+            }
             let passable = |bytes: &[u8], framing: &mut Framing| match this.mode {
                 Mode::Transparent => bytes.len(),
                 _ => framing.advance(bytes),

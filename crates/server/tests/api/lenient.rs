@@ -144,18 +144,20 @@ async fn a_watch_with_a_bare_line_feed_in_its_trailer_ends_when_its_client_leave
 }
 
 #[tokio::test]
-async fn a_websocket_frame_that_resembles_a_bad_trailer_is_unchanged() {
+async fn a_websocket_gets_its_frames_unchanged_and_nothing_of_a_bad_trailer() {
     let one = One::start().await;
-    let mut stream = TcpStream::connect(one.address).await.unwrap();
     let head = "GET /v3/watch HTTP/1.1\r\nhost: a\r\nconnection: upgrade\r\nupgrade: websocket\r\n\
-                sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
-    stream.write_all(head.as_bytes()).await.unwrap();
-    read_until(&mut stream, b"HTTP/1.1 101").await;
-    // A ping whose mask is zero.
-    let payload = b"a\ntransfer-encoding:\n\n0\n\nend";
-    let ping = [&[0x89, 0x80 | payload.len() as u8, 0, 0, 0, 0], &payload[..]].concat();
-    stream.write_all(&ping).await.unwrap();
-    read_until(&mut stream, payload).await;
+                sec-websocket-version: 13\r\nsec-websocket-key: dGhlIHNhbXBsZSBub25jZQ==\r\n";
+    for rest in ["\r\n", "transfer-encoding: chunked\r\n\r\n0\r\na: 1\n\r\n\r\n"] {
+        let mut stream = TcpStream::connect(one.address).await.unwrap();
+        stream.write_all([head, rest].concat().as_bytes()).await.unwrap();
+        read_until(&mut stream, b"HTTP/1.1 101").await;
+        // A ping whose mask is zero, and whose payload resembles a request with a bad trailer.
+        let payload = b"a\ntransfer-encoding:\n\n0\n\nend";
+        let ping = [&[0x89, 0x80 | payload.len() as u8, 0, 0, 0, 0], &payload[..]].concat();
+        stream.write_all(&ping).await.unwrap();
+        read_until(&mut stream, payload).await;
+    }
 }
 
 async fn read_until(stream: &mut TcpStream, end: &[u8]) {

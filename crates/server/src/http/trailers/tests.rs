@@ -1,5 +1,5 @@
 use std::convert::Infallible;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::pin::pin;
 use std::sync::Mutex;
 
@@ -38,11 +38,11 @@ async fn received(input: &str, piece: usize) -> Vec<String> {
         Ok::<_, Infallible>(Response::new(Body::empty()))
     });
     let serving = async {
-        let (io, last_request) = LenientTrailers::new(server);
+        let (io, mut last_request) = LenientTrailers::new(server);
         let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(io), service));
         tokio::select! {
             ended = &mut connection => return ended,
-            () = last_request => connection.as_mut().graceful_shutdown(),
+            () = poll_fn(|cx| last_request.poll_begun(cx)) => connection.as_mut().graceful_shutdown(),
         }
         connection.await
     };
@@ -161,11 +161,11 @@ const BAD: &str = "0\r\na: 1\n\r\n";
 #[tokio::test]
 async fn input_after_a_corrected_trailer_is_discarded() {
     let input = format!("{CHUNKED}{BAD}{}", NEXT.repeat(100));
-    let (mut io, last_request) = LenientTrailers::new(input.as_bytes());
+    let (mut io, mut last_request) = LenientTrailers::new(input.as_bytes());
     let mut read = String::new();
     tokio::select! {
         ended = io.read_to_string(&mut read) => assert_eq!(ended.unwrap(), read.len()),
-        () = last_request.then(|()| pending()) => {}
+        () = poll_fn(|cx| last_request.poll_begun(cx)).then(|()| pending()) => {}
     }
     assert_eq!(read, format!("{CHUNKED}0\r\na: 1\r\n\r\n"));
 }
