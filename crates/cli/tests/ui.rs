@@ -3,10 +3,8 @@
 
 use crate::common;
 
-use std::io::{BufRead, BufReader, Read, Write};
-use std::net::TcpStream;
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
-use std::time::Duration;
 
 use common::admin::{blob, call_at, http};
 use common::certs::Certs;
@@ -238,20 +236,4 @@ async fn the_gateway_lends_its_certificate_only_to_the_holder_of_the_token() {
         http(&ui.address, "POST /local/v1/demo/state", &[&session], "").0,
         404
     );
-}
-
-#[tokio::test]
-async fn the_gateway_serves_a_request_with_a_bare_line_feed_in_its_trailer() {
-    let server = single("ui-trailer", &[]).await;
-    let ui = Ui::start(&["--endpoints", &server.url()]);
-    let (host, body) = (&ui.address, json!({ "token": ui.token }).to_string());
-    let head = format!("POST /local/v1/session HTTP/1.1\r\nhost: {host}\r\ntransfer-encoding: chunked");
-    let request = format!("{head}\r\n\r\n{:x}\r\n{body}\r\n0\r\na: 1\n\r\n\r\n", body.len());
-    let (mut stream, mut response) = (TcpStream::connect(host).expect("a connection"), String::new());
-    stream
-        .set_read_timeout(Some(Duration::from_secs(120)))
-        .expect("a timeout");
-    stream.write_all(request.as_bytes()).expect("sent");
-    stream.read_to_string(&mut response).expect("a response");
-    says(&response, &["HTTP/1.1 200", "\"session\""]);
 }

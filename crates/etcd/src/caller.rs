@@ -8,8 +8,6 @@ use quorate_replica::budget::Link;
 use tonic::Request;
 use tonic::codegen::http::HeaderMap;
 
-use crate::grpc::single_request;
-
 /// The client at the other end of a connection.
 #[derive(Clone, Debug, Default)]
 pub struct Peer {
@@ -51,13 +49,8 @@ pub(crate) fn from_metadata(metadata: &HeaderMap, peer: Option<Peer>) -> Caller 
 /// The message of a request, and its caller.
 pub(crate) fn split<T>(request: Request<T>) -> (T, Caller) {
     let (metadata, mut extensions, message) = request.into_parts();
-    let caller = extensions.remove().unwrap_or_else(|| {
-        let mut metadata = metadata.into_headers();
-        if let Some(trailers) = single_request::trailers(&extensions) {
-            metadata.extend(trailers.clone());
-        }
-        from_metadata(&metadata, extensions.remove())
-    });
+    let known = extensions.remove();
+    let caller = known.unwrap_or_else(|| from_metadata(&metadata.into_headers(), extensions.remove()));
     (message, caller)
 }
 

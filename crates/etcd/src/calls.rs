@@ -192,12 +192,6 @@ impl Calls {
         method.is_some_and(|(method, _)| method.kind != "unary")
     }
 
-    /// Whether a call is known to have a single request.
-    pub fn has_one_request(&self, path: &str) -> bool {
-        let method = self.methods.get(path);
-        method.is_some_and(|(method, _)| matches!(method.kind, "unary" | "server_stream"))
-    }
-
     /// Counts the bytes and messages of a request.
     pub fn request(self: &Arc<Calls>, call: &Call<Arc<Counts>>, body: Body) -> Body {
         Body::new(CountedBody {

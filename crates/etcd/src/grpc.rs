@@ -11,7 +11,6 @@ mod health;
 mod kv;
 mod lease;
 mod maintenance;
-pub(crate) mod single_request;
 pub(crate) mod slow;
 mod snapshot;
 pub(crate) mod unary;
@@ -193,15 +192,11 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
             return Box::pin(std::future::ready(Ok(status.into_http())));
         }
     };
-    let mut request = request.map(|body| calls.request(&call, Body::new(body)));
-    if calls.has_one_request(uri.path()) {
-        request = single_request::lenient(request);
-    }
-    let request = request.map(|body| Body::new(Admitted::grpc(body, &api)));
+    let request = request.map(|body| Body::new(Admitted::grpc(calls.request(&call, Body::new(body)), &api)));
     let answer = if uri.path() == concurrency::OBSERVE {
         Either::Left(Box::pin(concurrency::observe(api.clone(), request)).map(Ok))
     } else if uri.path() == time_to_live::PATH {
-        let served = time_to_live::serve(api.clone(), request);
+        let served = time_to_live::serve(api.clone(), caller.clone(), request);
         Either::Right(Either::Left(Box::pin(served).map(Ok)))
     } else {
         Either::Right(Either::Right(routes.clone().call(request)))

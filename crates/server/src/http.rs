@@ -13,7 +13,6 @@ mod parked;
 mod probes;
 pub(crate) mod recent;
 mod socket_turns;
-pub(crate) mod trailers;
 mod variables;
 
 use std::sync::Arc;

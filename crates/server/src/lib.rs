@@ -35,8 +35,6 @@ pub use config::{
     peer_url,
 };
 pub use http::consul::ConsulPort;
-#[doc(hidden)]
-pub use http::trailers::{LastRequest, LenientTrailers};
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
 pub use quorate_consul::Options as ConsulOptions;

@@ -2,8 +2,6 @@
 //! admin calls on to a member over gRPC. Paths below `/local/v1/` are its own.
 
 use std::convert::Infallible;
-use std::future::poll_fn;
-use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -21,7 +19,6 @@ use quorate_admin::wire::{Failure, Frame, HTTP_PREFIX};
 use quorate_client::{Cluster, Error, Login};
 use quorate_console::http::{self, Frames};
 use quorate_console::pages;
-use quorate_server::LenientTrailers;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
@@ -74,14 +71,10 @@ impl Gateway {
                 async move { Ok::<_, Infallible>(gateway.route(request.map(Body::new)).await) }
             });
             tasks.spawn(async move {
-                let (io, mut last_request) = LenientTrailers::new(stream);
-                let mut connection = pin!(http1::Builder::new().serve_connection(TokioIo::new(io), service));
                 // A browser closes connections whenever it likes, so errors are ignored.
-                tokio::select! {
-                    _ = &mut connection => return,
-                    () = poll_fn(|cx| last_request.poll_begun(cx)) => connection.as_mut().graceful_shutdown(),
-                }
-                let _ = connection.await;
+                let _ = http1::Builder::new()
+                    .serve_connection(TokioIo::new(stream), service)
+                    .await;
             });
         }
     }

@@ -17,32 +17,27 @@ impl Messages {
     /// Returns how many messages end in this piece.
     pub fn count(&mut self, mut piece: &[u8]) -> u64 {
         let mut ended = 0;
-        while let Some(end) = self.next_end(piece) {
-            piece = &piece[end..];
+        loop {
+            if self.known < PREFIX {
+                let taken = piece.len().min(PREFIX - self.known);
+                self.prefix[self.known..self.known + taken].copy_from_slice(&piece[..taken]);
+                self.known += taken;
+                piece = &piece[taken..];
+                if self.known < PREFIX {
+                    return ended;
+                }
+                let [_, length @ ..] = self.prefix;
+                self.left = u32::from_be_bytes(length) as usize;
+            }
+            let taken = piece.len().min(self.left);
+            self.left -= taken;
+            piece = &piece[taken..];
+            if self.left > 0 {
+                return ended;
+            }
+            self.known = 0;
             ended += 1;
         }
-        ended
-    }
-
-    /// Consumes a piece up to the end of the present message. Returns that offset, if the message ends in this piece.
-    pub fn next_end(&mut self, piece: &[u8]) -> Option<usize> {
-        let of_prefix = piece.len().min(PREFIX - self.known);
-        if self.known < PREFIX {
-            self.prefix[self.known..self.known + of_prefix].copy_from_slice(&piece[..of_prefix]);
-            self.known += of_prefix;
-            if self.known < PREFIX {
-                return None;
-            }
-            let [_, length @ ..] = self.prefix;
-            self.left = u32::from_be_bytes(length) as usize;
-        }
-        let of_message = (piece.len() - of_prefix).min(self.left);
-        self.left -= of_message;
-        if self.left > 0 {
-            return None;
-        }
-        self.known = 0;
-        Some(of_prefix + of_message)
     }
 }
 

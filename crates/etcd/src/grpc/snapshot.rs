@@ -30,9 +30,7 @@ impl Api {
         &self,
         request: Request<pb::SnapshotRequest>,
     ) -> Result<Response<ResponseStream<pb::SnapshotResponse>>, Status> {
-        let accepts_stale = request.metadata().contains_key(STALE_SNAPSHOT_HEADER)
-            || super::single_request::trailers(request.extensions())
-                .is_some_and(|fields| fields.contains_key(STALE_SNAPSHOT_HEADER));
+        let accepts_stale = request.metadata().contains_key(STALE_SNAPSHOT_HEADER);
         let (_, caller) = caller::split(request);
         if !accepts_stale {
             return Ok(Response::new(self.send_snapshot(&caller).await?));

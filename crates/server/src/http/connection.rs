@@ -28,7 +28,6 @@ use super::authority::{AnyAuthority, PREFACE};
 use super::consul::{Consul, may_block};
 use super::cork::{Cork, drive};
 use super::parked::{self, Parked, Parking};
-use super::trailers::LenientTrailers;
 use super::{Context, console, not_found, routes};
 use crate::config::Serves;
 use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
@@ -200,12 +199,11 @@ async fn serve_http1(
 ) -> Option<(Parked, Vec<u8>)> {
     let (socket, _memory) = (&service.socket, service.peer.link.overhead(HTTP1_BYTES));
     let is_consul = matches!(service.handler.api, Api::Consul(_));
-    let (io, mut last_request) = LenientTrailers::new(service.joiner.wrap(socket.clone()));
     let mut connection = http1::Builder::new()
         // A client may be silent between two requests for as long as it likes.
         .header_read_timeout(None)
         .half_close(is_consul)
-        .serve_connection(TokioIo::new(io), service.clone())
+        .serve_connection(TokioIo::new(service.joiner.wrap(socket.clone())), service.clone())
         .with_upgrades();
     let mut stopping = pin!(when_woken(async { drop(stop.wait_for(|stop| *stop).await) }).fuse());
     let served = poll_fn(|cx| {
@@ -214,7 +212,7 @@ async fn serve_http1(
             return Poll::Ready(None);
         }
         // This comes second, because hyper closes at once if it has not read the placeholder.
-        if stopping.poll_unpin(cx).is_ready() || last_request.poll_begun(cx).is_ready() {
+        if stopping.poll_unpin(cx).is_ready() {
             Pin::new(&mut connection).graceful_shutdown();
             cx.waker().wake_by_ref();
         }
@@ -228,9 +226,7 @@ async fn serve_http1(
         Poll::Pending
     });
     let query = drive(pin!(served), socket).await?;
-    let parts = connection.into_parts()?;
-    let unread = parts.io.into_inner().into_unread();
-    Some((query, [&parts.read_buf[..], &unread].concat()))
+    Some((query, connection.into_parts()?.read_buf.to_vec()))
 }
 
 async fn serve_http2(service: &Arc<ConnectionService>, stop: &mut watch::Receiver<bool>) {

@@ -13,7 +13,6 @@ use tonic::codegen::http::{self, HeaderValue, header};
 use tonic::{Status, Streaming};
 use tonic_prost::ProstDecoder;
 
-use crate::caller;
 use crate::errors::status;
 use crate::grpc::unary::{self, PREFIX, ResponseBody, Step};
 use crate::grpc::{Api, watch};
@@ -29,7 +28,7 @@ pub(crate) enum TimeToLive {
 }
 
 /// Serves the gRPC call. The generated service would need the whole message.
-pub(crate) async fn serve(api: Api, request: http::Request<Body>) -> http::Response<Body> {
+pub(crate) async fn serve(api: Api, caller: Caller, request: http::Request<Body>) -> http::Response<Body> {
     let step = async {
         let (parts, body) = request.into_parts();
         let (encoding, limit) = (watch::encoding(&parts.headers)?, api.shared.message_limit());
@@ -40,9 +39,6 @@ pub(crate) async fn serve(api: Api, request: http::Request<Body>) -> http::Respo
             .ok_or_else(|| Status::internal("Missing request message."))?;
         // A response before the end of the request would reset the stream.
         requests.trailers().await?;
-        let (request, caller) = caller::split(tonic::Request::from_http(http::Request::from_parts(
-            parts, request,
-        )));
         let encoder = |head: LeaseTimeToLiveResponse| GrpcKeys {
             length: head.encoded_len(),
             head,

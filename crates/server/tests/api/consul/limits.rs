@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 
 use super::client::{Client, MAX_VALUE, base64, op, set};
 use super::{options, start, start_with, until_blocked};
-use crate::lenient::send_with_bad_trailer;
+use crate::malformed::send_with_bad_trailer;
 use crate::memory::{NEVER, metric_when};
 use crate::support::{One, get, in_time, ok};
 use crate::zookeeper::limits::all_released;
@@ -140,30 +140,16 @@ async fn malformed_requests_get_consuls_status_and_change_nothing() {
     assert_eq!(revision(&one).await, before);
 }
 
-#[tokio::test]
-async fn a_bare_line_feed_in_a_trailer_ends_the_value_and_the_connection() {
-    let (_one, consul) = start().await;
-    let stream = TcpStream::connect(consul.address).await.unwrap();
-    let received = send_with_bad_trailer(stream, "PUT /v1/kv/a HTTP/1.1", b"12345").await;
-    assert!(received.starts_with("HTTP/1.1 200"), "{received}");
-    assert_eq!(received.matches("HTTP/1.1 ").count(), 1, "{received}");
-    assert!(consul.get("kv/a?raw").await.body == b"12345"[..]);
-}
-
 /// The server replaces hyper's connection while the query waits, and must hand over all input unchanged.
 #[tokio::test]
-async fn a_bare_line_feed_in_a_trailer_ends_the_connection_also_after_a_blocking_query() {
+async fn a_bare_line_feed_in_a_trailer_is_refused_also_after_a_blocking_query() {
     let (_one, consul) = start().await;
     let stream = TcpStream::connect(consul.address).await.unwrap();
     let heads = "GET /v1/kv/a?index=1000&wait=50ms HTTP/1.1\r\nhost: a\r\n\r\nPUT /v1/kv/a HTTP/1.1";
     let received = send_with_bad_trailer(stream, heads, b"12345").await;
-    let statuses: Vec<_> = received
-        .split("HTTP/1.1 ")
-        .skip(1)
-        .map(|rest| &rest[..3])
-        .collect();
-    assert_eq!(statuses, ["404", "200"], "{received}");
-    assert!(consul.get("kv/a?raw").await.body == b"12345"[..]);
+    assert!(received.starts_with("HTTP/1.1 404"), "{received}");
+    assert!(!received.contains("HTTP/1.1 200"), "{received}");
+    assert_eq!(consul.get("kv/a").await.status, 404);
 }
 
 #[tokio::test]
