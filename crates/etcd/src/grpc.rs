@@ -162,11 +162,12 @@ fn header_at(handles: &Handles, revision: i64) -> pb::ResponseHeader {
     }
 }
 
-/// Whether a request is a gRPC call. The content type tells, so an unknown path without it gets a plain 404.
+/// Whether a request is a gRPC call. Only the content type tells: a web page cannot send this one to another origin
+/// without the server's permission.
 pub fn is_grpc<B>(request: &Request<B>) -> bool {
     let kind = request.headers().get(header::CONTENT_TYPE);
-    kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"))
-        || unary::Call::of(request).is_some()
+    let rest = kind.and_then(|kind| kind.as_bytes().strip_prefix(b"application/grpc"));
+    matches!(rest, Some([] | [b'+' | b';', ..]))
 }
 
 /// Serves a gRPC call: the common ones on the fast path, the others through `routes`.

@@ -1,5 +1,6 @@
 //! The HTTP side of the client ports: the routes for the JSON gateway, the console, health checks, metrics and
-//! the version. `connection` serves them, and lets gRPC calls and `consul` requests bypass the router.
+//! the version. `connection` serves them, and lets gRPC calls and `consul` requests bypass the router. Every request
+//! passes the check in `origins` first.
 
 mod authority;
 mod connection;
@@ -16,7 +17,7 @@ mod socket_turns;
 mod variables;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::AtomicUsize;
 use std::time::SystemTime;
 
 use axum::Router;
@@ -36,7 +37,6 @@ use tokio::runtime::Handle as Runtime;
 use crate::config::{API_VERSION, CLUSTER_VERSION, ServerConfig, ServerOptions, Serves};
 pub(crate) use connection::HttpHandler;
 use metrics::round_trips::RoundTrips;
-use origins::PageOrigin;
 use probes::HealthChecks;
 
 const JSON: &str = "application/json";
@@ -110,7 +110,7 @@ fn routes(ctx: &Arc<Context>, serves: Serves) -> Router {
     if ctx.config.json_gateway {
         router = router.merge(ctx.etcd.gateway());
     }
-    router.layer(from_fn_with_state(ctx.clone(), check_origin))
+    router.layer(from_fn_with_state(ctx.clone(), answer_options))
 }
 
 /// A route for `GET` and `HEAD`. Other methods get etcd's response.
@@ -121,34 +121,13 @@ fn page<T: 'static>(handler: impl Handler<T, Arc<Context>>) -> MethodRouter<Arc<
     })
 }
 
-/// Refuses requests from web pages of other origins, and answers CORS preflight requests.
-async fn check_origin(State(ctx): Ctx, request: Request, next: Next) -> Response {
-    let sender = origins::page_origin(&ctx.config, &request);
-    let (parts, body) = request.into_parts();
-    if let PageOrigin::Refused(origin) = &sender
-        && let Some(refusal) = console::refuse_page(&parts, origin)
-    {
-        ctx.etcd.discard_body(body).await;
-        ctx.recent.refused_origins.fetch_add(1, Relaxed);
-        return refusal;
+/// Like etcd, answers `OPTIONS` on any path.
+async fn answer_options(State(ctx): Ctx, request: Request, next: Next) -> Response {
+    if request.method() != Method::OPTIONS {
+        return next.run(request).await;
     }
-    let request = Request::from_parts(parts, body);
-    let mut response = if request.method() == Method::OPTIONS {
-        ctx.etcd.discard_body(request.into_body()).await;
-        // A browser asks what it may do. The headers added below tell it.
-        text(StatusCode::OK, TEXT, "")
-    } else {
-        next.run(request).await
-    };
-    if let PageOrigin::Allowed(origin) = sender {
-        origins::allow(response.headers_mut(), origin);
-    }
-    response
-}
-
-fn refuse_origin(origin: &str) -> Response {
-    let why = format!("cross-origin requests from {origin:?} are rejected; use --cors to allow them\n");
-    text(StatusCode::FORBIDDEN, TEXT, why)
+    ctx.etcd.discard_body(request.into_body()).await;
+    text(StatusCode::OK, TEXT, "")
 }
 
 async fn discard_body(State(ctx): Ctx, request: Request) -> Request {

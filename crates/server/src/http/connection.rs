@@ -1,18 +1,19 @@
-//! Serves HTTP/1.1 and HTTP/2 on a connection. gRPC calls and Consul requests go straight to their front end;
-//! all other requests go through the router. What is not HTTP closes its connection and nothing else.
+//! Serves HTTP/1.1 and HTTP/2 on a connection. After the origin check, gRPC calls and Consul requests go straight to
+//! their front end; all other requests go through the router. What is not HTTP closes its connection and nothing else.
 
 use std::convert::Infallible;
 use std::future::{pending, poll_fn, ready};
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 
 use axum::Router;
 use axum::body::Body;
-use axum::http::{Request, header};
+use axum::http::{Method, Request, StatusCode, header};
 use axum::response::Response;
-use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use hyper::body::Incoming;
 use hyper::server::conn::{http1, http2};
 use hyper::service::Service;
@@ -25,10 +26,10 @@ use quorate_replica::budget::Link;
 use tokio::sync::watch;
 
 use super::authority::{AnyAuthority, PREFACE};
-use super::consul::{Consul, may_block};
+use super::consul::{self, Consul, may_block};
 use super::cork::{Cork, drive};
 use super::parked::{self, Parked, Parking};
-use super::{Context, console, not_found, routes};
+use super::{Context, TEXT, console, not_found, origins, routes, text};
 use crate::config::Serves;
 use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
 
@@ -129,28 +130,71 @@ impl Service<Request<Incoming>> for ConnectionService {
     type Error = Infallible;
     type Future = GrpcResponse;
 
-    fn call(&self, mut request: Request<Incoming>) -> Self::Future {
+    fn call(&self, request: Request<Incoming>) -> Self::Future {
+        if let Api::Etcd { .. } = self.handler.api {
+            return self.check_and_dispatch(request);
+        }
+        if let Some(answered) = self.parking.take() {
+            return answered.response;
+        }
+        let keeps_alive = parked::keeps_alive(&request).filter(|_| may_block(&request));
+        let response = self.check_and_dispatch(request);
+        let Some(keeps_alive) = keeps_alive else {
+            return response;
+        };
+        self.parking.put(Parked {
+            response,
+            keeps_alive,
+        });
+        Box::pin(pending())
+    }
+}
+
+impl ConnectionService {
+    /// The only way to a front end, so that no route or fast path can skip the origin check.
+    fn check_and_dispatch(&self, request: Request<Incoming>) -> GrpcResponse {
+        let HttpHandler { ctx, api } = &*self.handler;
+        let is_consul = matches!(api, Api::Consul(_));
+        let origin = match origins::check(&ctx.config, !is_consul, &request) {
+            Ok(None) => return self.dispatch(request),
+            Ok(Some(origin)) => origin,
+            Err(refusal) => {
+                ctx.recent.refused_origins.fetch_add(1, Relaxed);
+                return self.answer(request, refusal.into_response());
+            }
+        };
+        // A preflight succeeds on any path, so that the page can see the real request's error.
+        let response = if request.method() == Method::OPTIONS {
+            self.answer(request, text(StatusCode::OK, TEXT, ""))
+        } else {
+            self.dispatch(request)
+        };
+        let allow = if is_consul { consul::allow } else { origins::allow };
+        Box::pin(response.map_ok(move |mut response| {
+            allow(response.headers_mut(), origin);
+            response
+        }))
+    }
+
+    /// Responds without serving the request.
+    fn answer(&self, request: Request<Incoming>, response: Response) -> GrpcResponse {
+        let ctx = self.handler.ctx.clone();
+        Box::pin(async move {
+            ctx.etcd.discard_body(Body::new(request.into_body())).await;
+            Ok(response)
+        })
+    }
+
+    fn dispatch(&self, mut request: Request<Incoming>) -> GrpcResponse {
         let HttpHandler { ctx, api } = &*self.handler;
         let (serves, router) = match api {
             Api::Etcd { serves, router } => (serves, router),
             Api::Consul(consul) => {
-                if let Some(answered) = self.parking.take() {
-                    return answered.response;
-                }
-                let keeps_alive = parked::keeps_alive(&request).filter(|_| may_block(&request));
                 let peer = quorate_consul::Peer {
                     address: self.peer.address,
                     link: self.peer.link.clone(),
                 };
-                let response = consul.serve(peer, &self.socket, request.map(Body::new));
-                let Some(keeps_alive) = keeps_alive else {
-                    return response;
-                };
-                self.parking.put(Parked {
-                    response,
-                    keeps_alive,
-                });
-                return Box::pin(pending());
+                return consul.serve(peer, &self.socket, request.map(Body::new));
             }
         };
         if matches!(serves, Serves::Everything | Serves::Grpc) && is_grpc(&request) {

@@ -5,17 +5,16 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::request::Parts;
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get};
 use hyper::body::Incoming;
-use quorate_admin::wire::{Failure, HTTP_PREFIX};
-use quorate_console::http::{Client, failed};
+use quorate_admin::wire::HTTP_PREFIX;
+use quorate_console::http::Client;
 use quorate_console::{Console, pages};
 use quorate_etcd::{GrpcResponse, Peer};
-use quorate_replica::{Caller, Code};
+use quorate_replica::Caller;
 
-use super::{Context, Ctx, not_found, origins, page, refuse_origin};
+use super::{Context, Ctx, not_found, page};
 
 impl Context {
     /// The admin API on this thread.
@@ -34,35 +33,6 @@ pub(super) fn routes(ctx: &Arc<Context>) -> Router {
             .route("/ui/{*file}", page(file));
     }
     router.with_state(ctx.clone())
-}
-
-/// The refusal of a request whose origin the general rules refuse, unless it is served anyway.
-/// The console is usually reached under a name that the member does not know, such as that of a load balancer. It
-/// works there over HTTPS, which DNS rebinding cannot imitate.
-pub(super) fn refuse_page(request: &Parts, origin: &str) -> Option<Response> {
-    let path = request.uri.path();
-    // The files hold no data. A page that can load them can explain why its calls are refused.
-    if path.starts_with("/ui/") {
-        return None;
-    }
-    if !path.starts_with(HTTP_PREFIX) {
-        return Some(refuse_origin(origin));
-    }
-    if origins::is_same_https_origin(&request.headers) {
-        return None;
-    }
-    let Some(name) = origins::same_origin_name(request) else {
-        return Some(refuse_origin(origin));
-    };
-    // Authentication does not make this safe: a rebound page could guess passwords.
-    Some(failed(&Failure {
-        code: Code::PermissionDenied as u8,
-        message: format!(
-            "This member does not know the name `{name}`, so it cannot rule out a cross-origin attack by DNS \
-             rebinding. Start the members with `--host-whitelist={name}`, or open the console over HTTPS or by IP \
-             address."
-        ),
-    }))
 }
 
 /// Leads a browser to the console. Other clients get etcd's response.

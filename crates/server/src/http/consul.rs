@@ -1,5 +1,5 @@
-//! The ports for Consul clients: their settings, the checks on requests from web pages, and the metrics. Requests
-//! go straight to the front end; these ports serve nothing else.
+//! The ports for Consul clients: their settings, their CORS headers, and the metrics. Requests go
+//! straight to the front end; these ports serve nothing else.
 
 use std::future::{pending, poll_fn};
 use std::net::SocketAddr;
@@ -8,15 +8,14 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use axum::body::Body;
-use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, Version, header};
+use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, Version, header};
 use axum::response::Response;
 use quorate::MetricsText;
 use quorate_consul::{Frontend, Peer};
 use quorate_etcd::GrpcResponse;
 
 use super::connection::Socket;
-use super::origins::{self, PageOrigin};
-use super::{Context, TEXT, refuse_origin, text};
+use super::{Context, TEXT, origins, text};
 
 /// How long a request continues after its client has shut down its sending side, or gone.
 const GRACE: Duration = Duration::from_secs(3);
@@ -74,39 +73,14 @@ impl Consul {
             }
         };
         let ctx = self.ctx.clone();
-        let sender = origins::page_origin(&ctx.config, &request);
-        let own_response = if let PageOrigin::Refused(origin) = &sender {
-            Some(refuse_origin(origin))
-        } else if let Some(host) = origins::rebound_host(&ctx.config, &request) {
-            let why = format!(
-                "browser requests for the host {host:?} are rejected; use --host-whitelist to allow them\n"
-            );
-            Some(text(StatusCode::FORBIDDEN, TEXT, why))
-        } else {
-            // A preflight succeeds on any path, so that the page can see the real request's error.
-            let is_preflight = request.method() == Method::OPTIONS && sender != PageOrigin::Own;
-            is_preflight.then(|| text(StatusCode::OK, TEXT, ""))
-        };
-        let response = match own_response {
-            None => self.frontend.serve(peer, request),
-            Some(response) => {
-                let (ctx, body) = (ctx.clone(), request.into_body());
-                Box::pin(async move {
-                    ctx.etcd.discard_body(body).await;
-                    response
-                })
-            }
-        };
+        let response = self.frontend.serve(peer, request);
         Box::pin(async move {
             let _memory = memory;
-            let mut response = tokio::select! {
+            let response = tokio::select! {
                 biased;
                 response = response => response,
                 () = abandoned => return Ok(text(StatusCode::INTERNAL_SERVER_ERROR, TEXT, ABANDONED)),
             };
-            if let PageOrigin::Allowed(origin) = sender {
-                allow(response.headers_mut(), origin);
-            }
             ctx.consul_responses.count(&response);
             Ok(response)
         })
@@ -120,7 +94,8 @@ pub(super) fn may_block<B>(request: &Request<B>) -> bool {
         .is_some_and(|query| query.contains("index="))
 }
 
-fn allow(headers: &mut HeaderMap, origin: HeaderValue) {
+/// Like [`origins::allow`], with Consul's headers.
+pub(super) fn allow(headers: &mut HeaderMap, origin: HeaderValue) {
     origins::allow(headers, origin);
     for (name, value) in [
         (header::ACCESS_CONTROL_ALLOW_HEADERS, ALLOWED_HEADERS),

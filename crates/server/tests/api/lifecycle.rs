@@ -4,6 +4,7 @@
 pub mod client;
 mod pair;
 pub mod routes;
+mod web_pages;
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};

@@ -32,6 +32,8 @@ pub enum Answer {
     Served,
     Denied,
     Unavailable,
+    /// The origin check has refused it.
+    ForeignPage,
     NoSuchRoute,
     /// Any other error.
     Failed,
@@ -103,6 +105,16 @@ impl Port {
 
     /// Returns the answer with the text of the response. Of a stream, only the first message is read.
     pub async fn call(&self, route: &Route, user: User<'_>) -> (Answer, String) {
+        self.call_with(route, user, &[]).await
+    }
+
+    /// Like [`Port::call`]. The headers replace the usual ones.
+    pub async fn call_with(
+        &self,
+        route: &Route,
+        user: User<'_>,
+        headers: &[(&'static str, &str)],
+    ) -> (Answer, String) {
         let uri = format!("http://{}{}", self.address, route.path);
         let mut request = Request::builder().method(route.method).uri(uri);
         if route.protocol == Protocol::Grpc {
@@ -116,7 +128,12 @@ impl Port {
             request = request.header("x-consul-token", "ann:ann's password");
         }
         let body = tonic::body::Body::new(Full::new(Bytes::from(route.body.clone())));
-        let request = request.body(body).expect("a request");
+        let mut request = request.body(body).expect("a request");
+        for (name, value) in headers {
+            request
+                .headers_mut()
+                .insert(*name, value.parse().expect("a header"));
+        }
         in_time(async {
             let mut channel = self.channel.clone();
             std::future::poll_fn(|cx| channel.poll_ready(cx))
@@ -140,6 +157,8 @@ impl Port {
             let has_any = |parts: &[&str]| parts.iter().any(|part| text.contains(part));
             let answer = if head.status == 404 && (text.is_empty() || text == "404 page not found\n") {
                 Answer::NoSuchRoute
+            } else if head.status == 403 && has_any(&["--cors", "--host-whitelist"]) {
+                Answer::ForeignPage
             } else if route.refusal.is_some_and(|refusal| text.as_bytes() == refusal) {
                 Answer::Unavailable
             } else if route
