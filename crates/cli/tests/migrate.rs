@@ -106,6 +106,37 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
     assert!(of_ann.contains("requires a user with the root role"), "{of_ann}");
 }
 
+/// `migrate --user root:PASSWORD` continues as the member, so no list of the server's secret flags would be complete.
+#[tokio::test]
+async fn no_page_without_a_login_shows_an_argument_or_a_variable() {
+    const SECRET: &str = "planted-secret";
+    let dir = common::fresh_dir("secret-arguments");
+    let flags = [
+        format!("--initial-cluster-token={SECRET}"),
+        format!("--zookeeper-super-digest={SECRET}:xQJmxLMiHGwaqBvst5y6rkB6HQs="),
+        format!("--backup-to={}/{SECRET}", dir.path().display()),
+    ];
+    let mut server = Server::single(dir.path(), &flags.each_ref().map(String::as_str));
+    let mut command = common::serve_command(server.flags());
+    command.env("AWS_SECRET_ACCESS_KEY", SECRET);
+    server.start_by(command);
+    server.wait_until_led().await;
+    for path in [
+        "/debug/vars",
+        "/metrics",
+        "/version",
+        "/health",
+        "/livez?verbose",
+        "/readyz?verbose",
+    ] {
+        let page = common::http_get(server.client_port, path).expect("a response");
+        assert!(
+            page.starts_with("HTTP/1.1 200") && !page.contains(SECRET),
+            "{path}: {page}"
+        );
+    }
+}
+
 #[test]
 fn what_cannot_work_is_said_before_anything_is_copied() {
     let dir = common::fresh_dir("no-migration");
