@@ -19,6 +19,8 @@ FIXTURES = Path(__file__).resolve().with_name("fixtures")
 # These lack the protocols that `stored` uses. The crates' own tests have fixtures of their formats.
 WITHOUT_DATA = ("0.1.0", "0.1.1")
 WITHOUT_WITNESS = (*WITHOUT_DATA, "0.1.2", "0.2.0")
+# From this release on, only the names in the user documentation are promised, not every public item.
+WITHOUT_API = ("0.4.0",)
 Scenario = Callable[[str, Path, Path], tuple[str, list[str]]]
 current_documentation = functools.cache(releases.current_documentation)
 current_binary = functools.cache(releases.current_binary)
@@ -80,7 +82,7 @@ def main() -> int:
     failed = False
     for name in options.only or checks:
         for version in options.release or releases.RELEASES:
-            if (name == "data" and version in WITHOUT_DATA) or (name == "witness" and version in WITHOUT_WITNESS):
+            if version in {"api": WITHOUT_API, "data": WITHOUT_DATA, "witness": WITHOUT_WITNESS}.get(name, ()):
                 continue
             if options.record and name in ("upgrade", "witness"):
                 continue

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-RELEASES = {"0.1.0": "4e30b4e", "0.1.1": "b916fb8", "0.1.2": "ab9a9ff", "0.2.0": "c0881fd", "0.3.0": "c74afaf"}
+RELEASES = {"0.1.0": "4e30b4e", "0.1.1": "b916fb8", "0.1.2": "ab9a9ff", "0.2.0": "c0881fd", "0.3.0": "c74afaf", "0.4.0": "8c40205"}
 
 ROOT = Path(__file__).resolve().parents[3]
 OUTPUT = ROOT / "target" / "compat"

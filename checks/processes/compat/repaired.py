@@ -4,7 +4,6 @@ fixture needs no peers at the recorded addresses.
 
 import contextlib
 import json
-import random
 import shutil
 import subprocess
 import tempfile
@@ -14,7 +13,7 @@ from typing import Any
 
 from checks.support.harness import Member, Place, b64, environment, member_flags
 from checks.protocols.etcd.backups import wait_for
-from checks.processes.damage import PIVOT, diverge
+from checks.processes.damage import PIVOT
 
 # The data of a former cluster, which may have the only copy of a write.
 KEPT = ("quorate-replaced/store", "quorate-replaced/rejoin-keep")
@@ -30,6 +29,39 @@ def post(member: Member, path: str, **request: Any) -> Any:
 
 def members_of(member: Member) -> list[Any]:
     return list(post(member, "v3/cluster/member/list", linearizable=True)["members"])
+
+
+def diverge(members: list[Member], home: Path) -> None:
+    """Gives the first member a valid store with a wrong value, from a copy of the cluster that wrote that value instead."""
+    first, directories = members[0], [home / member.place.data_dir for member in members]
+
+    def stop() -> None:
+        for member in members:
+            member.shut_down()
+
+    def write_from_copy(copy: str, value: str) -> tuple[str, str]:
+        """Returns the term and index at which the first member's store ends."""
+        for directory in directories:
+            shutil.rmtree(directory)
+            shutil.copytree(f"{copy}/{directory.name}", directory)
+        for member in members:
+            member.start()
+        wait_for("a leader", lambda: members_of(first))
+        post(first, "v3/kv/put", key=b64("pivot"), value=b64(value))
+        status = post(first, "v3/maintenance/status")
+        stop()
+        return status["raftTerm"], status["raftAppliedIndex"]
+
+    stop()
+    with tempfile.TemporaryDirectory() as copy:
+        for directory in directories:
+            shutil.copytree(directory, f"{copy}/{directory.name}")
+        position = write_from_copy(copy, "wrong")
+        store = (directories[0] / "store").read_bytes()
+        wait_for("the same log with the right value", lambda: write_from_copy(copy, "right") == position)
+    (directories[0] / "store").write_bytes(store)
+    for member in members:
+        member.start()
 
 
 def make(binary: Path, home: Path, own: Place, has_histories: bool) -> None:
@@ -77,13 +109,9 @@ def make(binary: Path, home: Path, own: Place, has_histories: bool) -> None:
         first.start()
         wait_for("the repair of the store", lambda: has_repaired("store"))
         if has_histories:
-            first.shut_down()
             for member in members:
                 member.judge.explain("divergence")
-            diverge(home / own.data_dir, random.Random(0))
-            first.start()
-            # This rewrites the changed page, so that only a comparison can find it.
-            wait_for("the defragmentation", lambda: post(first, "v3/maintenance/defragment") is not None and not has_repaired("store", 2))
+            diverge(members, home)
             wait_for("the outvoting", lambda: post(members[1], "admin/v1/scrub") and has_repaired("store", 2))
 
         recover_from(first)

@@ -42,6 +42,8 @@ class Member:
         self.is_extended = not version.startswith("0.1.")
         # The same for 0.3.0.
         self.has_histories = not version.startswith(("0.1.", "0.2."))
+        # The same for 0.4.0.
+        self.has_spares = not version.startswith(("0.1.", "0.2.", "0.3."))
         self.client, self.peer, self.zookeeper, self.consul = (f"127.0.0.1:{port}" for port in free_ports(4))
 
     def identity(self, data: str) -> list[str]:
@@ -221,7 +223,7 @@ def record(version: str, binary: Path, fixture: Path) -> None:
             wait_for("the event log", lambda: len(json.loads((home / "data/events").read_text())["records"]) >= len(expected["events"]))
             wait_for("the journal", (home / "data/journal").exists)
         if member.has_histories:
-            witnessed.record(binary, home / "witnessed")
+            witnessed.record(binary, home / "witnessed", member.has_spares)
         (home / "expected.json").write_text(json.dumps(expected, indent=1))
         with tarfile.open(fixture, "w:xz") as packed:
             for entry in sorted(home.iterdir()):
@@ -260,7 +262,7 @@ def check(version: str, fixture: Path, binary: Path) -> tuple[str, list[str]]:
                 subjects = tuple(subject for subject in expected if data == "data" or subject not in LOCAL)
                 problems += [f"{data}: {difference}" for difference in differences(read(member), expected, subjects)]
         if member.has_histories:
-            problems += witnessed.check(binary, home / "witnessed")
+            problems += witnessed.check(binary, home / "witnessed", member.has_spares)
     return f"{len(expected)} responses from the data directory, {len(expected) - len(local)} from each backup", problems
 
 

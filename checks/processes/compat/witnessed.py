@@ -1,5 +1,6 @@
 """The part of a fixture that needs a second cluster, from 0.3.0 on: two members of which one has taken over with the witness, the server
 with the witness's record, and an encrypted archive and snapshot. The key is generated for the fixture and protects nothing else.
+From 0.4.0 on, the second member has a store that was copied by pages and a spare, and the cluster records that its backup is encrypted.
 """
 
 import contextlib
@@ -18,6 +19,7 @@ from checks.support.harness.commands import execute
 from checks.protocols.etcd.backups import wait_for
 
 KEY_FILE = "--backup-key-file=key"
+SPARE = "n2/store.spare"
 # The log has the witness's URL, so the addresses are fixed.
 PLACES = {name: Place(f"http://127.0.3.{k}:11379", f"http://127.0.3.{k}:11380", name) for k, name in enumerate(["n1", "n2", "witness"], 1)}
 
@@ -49,7 +51,7 @@ def read(member: Member) -> Any:
     return response.get("kvs", [])
 
 
-def record(binary: Path, home: Path) -> None:
+def record(binary: Path, home: Path, has_spares: bool) -> None:
     def retry(*words: str) -> None:
         wait_for(" ".join(words), lambda: execute(binary, *words, cwd=home).returncode == 0)
 
@@ -64,6 +66,14 @@ def record(binary: Path, home: Path) -> None:
         retry("put", "both", "1", at)
         retry("backup", "verify", "--from=archive", KEY_FILE)
         read(outdated)
+        if has_spares:
+            outdated.shut_down()
+            outdated.judge.explain("corrupt-store")
+            (home / "n2/store").write_bytes(b"damaged" * 4096)
+            outdated.start()
+            read(outdated)
+            wait_for("the spare", (home / SPARE).exists)
+            retry("witness", "status", at)
         outdated.kill()
         retry("put", "alone", "2", at)
         expected = read(survivor)
@@ -72,7 +82,18 @@ def record(binary: Path, home: Path) -> None:
     (home / "expected.json").write_text(json.dumps(expected))
 
 
-def check(binary: Path, home: Path) -> list[str]:
+def check_encryption_record(binary: Path, home: Path) -> None:
+    """Only the replicated record is left to keep members without the key from archiving clear text."""
+    with servers(binary, home) as members:
+        for member in members:
+            (home / member.name / "backup-encrypted").unlink()
+            member.judge.explain("outdated")
+            member.command.append("--backup-to=archive")
+            member.start()
+        wait_for("the refusal of clear text", lambda: any("the cluster has recorded that it is encrypted" in it.log_text() for it in members))
+
+
+def check(binary: Path, home: Path, has_spares: bool) -> list[str]:
     found = {}
     with servers(binary, home) as (survivor, outdated):
         outdated.judge.explain("outdated")
@@ -81,6 +102,10 @@ def check(binary: Path, home: Path) -> list[str]:
         for member in (survivor, outdated):
             member.start()
             found[f"{member.name} with the witness"] = read(member)
+    if has_spares:
+        if not (home / SPARE).exists():
+            raise RuntimeError("the spare is gone, although no independent copy has confirmed its replacement")
+        check_encryption_record(binary, home)
     for name, command in {"archive": ["restore", "--from=archive"], "snapshot": ["snapshot", "restore", "snapshot.db"]}.items():
         member = Member.alone([str(binary), "serve"], Place.local(f"{home}/from-{name}"))
         if "encrypted" not in execute(binary, *command, f"--data-dir=keyless-{name}", cwd=home).stderr:

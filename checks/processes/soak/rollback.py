@@ -19,7 +19,7 @@ from checks.processes.soak.services import CHECK_NETWORKS, Services
 
 class Rollback(Campaign):
     def __init__(self, run: Run) -> None:
-        super().__init__(run, [f"--quota-backend-bytes={QUOTA_BYTES}", *ALL_PORTS], "0.3.0")
+        super().__init__(run, [f"--quota-backend-bytes={QUOTA_BYTES}", *ALL_PORTS], "0.4.0")
 
     @property
     def release_has_services(self) -> bool:
