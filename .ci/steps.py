@@ -107,7 +107,7 @@ PROTOCOLS = [
         programs="etcdctl go openssl",
     ),
     check("etcd/snapshots", f"checks.protocols.etcd.snapshots {QUORATE} {ETCD} {ETCDUTL}", "install/etcd", "etcdctl"),
-    check("etcd/migration", f"checks.protocols.etcd.migrate {QUORATE} {ETCD}", "install/etcd", "etcdctl openssl"),
+    check("etcd/migration", f"checks.protocols.etcd.migrate {QUORATE} {ETCD}", "install/etcd", "etcd etcdctl openssl"),
     check("etcd/histories", f"checks.protocols.etcd.histories {QUORATE} $(command -v etcd etcdctl) {ETCD} {ETCDUTL}", "install/etcd", "etcd etcdctl"),
     check("etcd/grpc-proxy", f"checks.protocols.etcd.grpc_proxy {QUORATE} $(command -v etcd) {ETCD}", "install/etcd", "etcd etcdctl"),
     check("etcd/certificates", f"checks.protocols.etcd.certificate_forms {QUORATE} {ETCD}", "install/etcd", "openssl"),

@@ -494,6 +494,25 @@ def secured(args: argparse.Namespace) -> list[str]:
     return failures
 
 
+def changed_users(args: argparse.Namespace, etcd: str) -> list[str]:
+    """Access that is revoked during the copy must not return with the switch."""
+    failures = []
+    with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [etcd], size=1) as old:
+        options = ["--user", "root:secret"]
+        for change in ["user add root:secret", "user grant-role root root"]:
+            output(args.quorate, *change.split(), "--endpoints", old.endpoints[0], *options)
+        for change in ["auth enable", "user add ann:word"]:
+            new = New(args.quorate, old, 1, scratch)
+            new.options = options
+            with new:
+                new.start(faults=("refused-start",))
+                new.wait_for("Ready")
+                output(args.quorate, *change.split(), "--endpoints", old.endpoints[0], *options)
+                if new.members[0].wait_for_end(PATIENCE) != 1 or "users or roles have changed" not in new.members[0].log_text():
+                    failures.append(f"changed users: {etcd} did not stop the migration after `{change}`")
+    return failures
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("quorate")
@@ -515,9 +534,12 @@ def main() -> None:
             with new:
                 failures += check(args, old, new)
     failures += secured(args)
+    # The etcd on the path is version 3.4, which reports changes of users in another way.
+    for etcd in (args.etcd, program("ETCD_3_4", "etcd")):
+        failures += changed_users(args, etcd)
     print("\n".join(failures))
     print(f"{time.monotonic() - began:.0f} s")
-    print(f"{17 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
+    print(f"{18 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
     raise SystemExit(1 if failures else 0)
 
 

@@ -73,9 +73,9 @@ impl LiveCopy {
         self.replay.0.compacted_revision()
     }
 
-    /// The revision of users and roles. They are as the snapshot has them.
-    pub fn auth_revision(&self) -> u64 {
-        self.auth.revision
+    /// The users and roles, as the snapshot has them.
+    pub(crate) fn auth(&self) -> &AuthState {
+        &self.auth
     }
 
     /// The leases by id.

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use quorate_client::MetricError;
+
 use super::{DownloadError, SourceWrites};
 use crate::SnapshotError;
 
@@ -76,6 +78,9 @@ pub enum Error {
     /// Changes of users and roles cannot be replicated.
     #[error("users or roles have changed since the copy began")]
     AuthChanged,
+    /// etcd 3.4 reports the revision of users and roles only as a metric, and that cannot be read.
+    #[error("cannot check whether users or roles have changed: {0}")]
+    AuthUnchecked(MetricError),
     /// The copy and the source have different contents.
     #[error(
         "the copy differs from the source cluster at revision {revision}: its hash is {copy:x}, but {endpoint} has {theirs:x}"
@@ -125,6 +130,7 @@ impl Error {
             Error::Request(error) => error.is_unreachable(),
             Error::Unreachable(_)
             | Error::Download(DownloadError::Truncated(_))
+            | Error::AuthUnchecked(MetricError::Unreachable { .. })
             | Error::NotPaused(_)
             | Error::StillPaused(_) => true,
             _ => false,

@@ -261,11 +261,11 @@ impl<'a> Following<'a> {
     }
 
     async fn check_users(&self, member: &Member) -> Result<(), Error> {
-        let copied = self.copy.borrow().auth_revision();
-        match member.auth_revision().await? {
-            Some(now) if now != copied => Err(Error::AuthChanged),
-            _ => Ok(()),
+        let copied = self.copy.borrow().auth().clone();
+        if member.has_changed_auth(&copied).await? {
+            return Err(Error::AuthChanged);
         }
+        Ok(())
     }
 
     async fn copy_leases(&self, member: &Member) -> Result<(), Error> {

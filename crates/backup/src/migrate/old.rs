@@ -17,9 +17,10 @@ use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{
-    AlarmRequest, AlarmType, AuthStatusRequest, AuthUserListRequest, HashKvRequest, LeaseLeasesRequest,
-    LeaseTimeToLiveRequest, RangeRequest, StatusRequest,
+    AlarmRequest, AlarmType, AuthStatusRequest, AuthUserListRequest, AuthenticateRequest, HashKvRequest,
+    LeaseLeasesRequest, LeaseTimeToLiveRequest, RangeRequest, StatusRequest,
 };
+use quorate_proto::quoratepb::AuthState;
 use rustix::system::uname;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -58,6 +59,9 @@ const CHECK_LIMIT: Duration = Duration::from_secs(15);
 
 /// An old cluster that does not answer is mentioned this often.
 const TELL_EVERY: Duration = Duration::from_secs(5);
+
+/// The metric with the revision of users and roles.
+const AUTH_REVISION: &str = "etcd_debugging_auth_revision";
 
 /// The number of leases whose TTLs are asked for at once.
 const AT_ONCE: usize = 1000;
@@ -402,13 +406,38 @@ impl Member {
         Ok(found)
     }
 
-    /// The revision of users and roles; `None` from etcd 3.4, which does not tell.
-    pub async fn auth_revision(&self) -> Result<Option<u64>, Error> {
+    /// Whether users, roles or the requirement to log in differ from those that were copied. `auth enable` does not
+    /// raise the revision of users and roles, but `auth disable` does.
+    pub async fn has_changed_auth(&self, copied: &AuthState) -> Result<bool, Error> {
         let call = |channel| async move {
             match AuthClient::new(channel).auth_status(AuthStatusRequest {}).await {
-                Ok(answer) => Ok(Some(answer.into_inner().auth_revision)),
+                Ok(answer) => Ok(Some(answer.into_inner())),
                 Err(status) if status.code() == Code::Unimplemented => Ok(None),
                 Err(status) => Err(status),
+            }
+        };
+        if let Some(now) = self.ask(call).await? {
+            return Ok(now.auth_revision != copied.revision || now.enabled != copied.enabled);
+        }
+        // etcd 3.4 lacks that call.
+        if !copied.enabled && self.requires_login().await? {
+            return Ok(true);
+        }
+        match metric(self.cluster.dialer(), &self.endpoint, AUTH_REVISION).await {
+            Ok(revision) => Ok(revision as u64 != copied.revision),
+            // The copy has no user whose access could have been revoked since.
+            Err(_) if copied.users.is_empty() => Ok(false),
+            Err(error) => Err(Error::AuthUnchecked(error)),
+        }
+    }
+
+    async fn requires_login(&self) -> Result<bool, Error> {
+        let call = |channel| async move {
+            let mut client = AuthClient::new(channel);
+            match client.authenticate(AuthenticateRequest::default()).await {
+                Err(status) if status.code() == Code::FailedPrecondition => Ok(false),
+                Err(status) if status.code() != Code::InvalidArgument => Err(status),
+                _ => Ok(true),
             }
         };
         self.ask(call).await
