@@ -94,8 +94,9 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Reports that the machine cannot continue, for example after an error of its own storage. The driver asks
-    /// after each command. If there is an error, it discards that command's output and stops the node. The
-    /// command is applied again after a restart, so the machine must not count it as durable.
+    /// after each command and each [batch](StateMachine::batch_applied), and before it reads or saves the state, so
+    /// this must be quick. If there is an error, it discards the outputs of the whole batch and stops the node. The
+    /// commands are applied again after a restart, so the machine must not count a failed one as durable.
     ///
     /// If the error reports [`Damage`](crate::Damage) and there is another voter, the node continues, and
     /// [rebuilds](StateMachine::rebuild) the state from a peer.
@@ -138,6 +139,9 @@ pub trait StateMachine: Send + 'static {
 
     /// Called after each run of `apply` and `skip` calls, so that the machine can publish events in bulk.
     /// Also called after [`restore`](StateMachine::restore).
+    ///
+    /// A storage engine can commit its transaction here, and report an error from [`failure`](StateMachine::failure).
+    /// The batch's outputs are released, and the state is read, only after both calls.
     fn batch_applied(&mut self) {}
 
     /// The last applied entry. It is zero for a new machine. After a restart it is the last entry whose

@@ -16,6 +16,7 @@ use crate::error::{Fatal, ReadError, StartError};
 use crate::found::found;
 use crate::group::handle::Handle;
 use crate::host::work::catch_panic;
+use crate::machine_failure;
 
 /// Replay lets the state machine flush after this many entries, which bounds its memory.
 const BATCH_ENTRIES: u64 = 1024;
@@ -133,7 +134,7 @@ pub fn restore<S: StateMachine>(
         }
         let mut snapshot = crc32c::Crc32cReader::new(snapshot);
         machine.restore(at, &mut snapshot)?;
-        machine.batch_applied();
+        machine_failure::end_batch(&mut machine)?;
         let mut checksum = snapshot.crc32c();
         for entry in entries {
             let (at, command) = entry?;
@@ -157,14 +158,10 @@ pub(crate) fn replay(machine: &mut impl StateMachine, at: LogId, command: Option
         Some(command) => machine.apply_without_output(at, command),
         None => machine.skip(at),
     }
-    if let Some(error) = machine.failure() {
-        return Err(error);
-    }
+    machine_failure::check(machine)?;
     if at.index.0.is_multiple_of(BATCH_ENTRIES) {
-        machine.batch_applied();
-        if let Some(job) = machine.job(false) {
-            job()?;
-        }
+        machine_failure::end_batch(machine)?;
+        machine_failure::run_job(machine, false)?;
     }
     Ok(())
 }
@@ -173,13 +170,11 @@ pub(crate) fn replay(machine: &mut impl StateMachine, at: LogId, command: Option
 /// A machine may also flush in the background, so this polls until `patience` passes without progress.
 #[allow(clippy::disallowed_methods, reason = "offline commands are not simulated")]
 pub(crate) fn flush(machine: &mut impl StateMachine, patience: Duration) -> io::Result<()> {
-    machine.batch_applied();
+    machine_failure::end_batch(machine)?;
     let (mut durable, mut progressed) = (machine.durable(), Instant::now());
     let (mut attempts, mut backoff) = (0, BACKOFF);
     loop {
-        if let Some(job) = machine.job(true) {
-            job()?;
-        }
+        machine_failure::run_job(machine, true)?;
         attempts += 1;
         let reached = machine.durable();
         if reached >= machine.applied().index {

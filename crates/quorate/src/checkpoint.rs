@@ -85,7 +85,7 @@ pub trait State: Send + 'static {
         self.load(&body.bytes(offset)?)
     }
 
-    /// See [`StateMachine::failure`].
+    /// See [`StateMachine::failure`]. A repair calls [`load`](State::load), which must clear the error.
     fn failure(&mut self) -> Option<io::Error> {
         None
     }
@@ -102,7 +102,7 @@ pub trait State: Send + 'static {
     }
 
     /// Called after each batch of commands, and after [`load`](State::load). This is the time to publish
-    /// changes.
+    /// changes. See [`StateMachine::batch_applied`].
     fn batch_applied(&mut self) {}
 }
 

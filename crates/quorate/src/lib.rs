@@ -117,6 +117,7 @@ mod group;
 mod groups;
 mod host;
 mod join;
+mod machine_failure;
 mod metrics;
 mod opened;
 pub mod pending;

@@ -428,9 +428,10 @@ pub(crate) fn read_whole<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> io::Result<S> {
     let read = || {
-        let machine = open(disk)?;
+        let mut machine = open(disk)?;
         let mut snapshot = machine.snapshot()?;
         while !snapshot.read_chunk(1 << 20)?.is_empty() {}
+        crate::machine_failure::check(&mut machine)?;
         Ok(machine)
     };
     let why = match catch_panic(|| Ok(read())) {

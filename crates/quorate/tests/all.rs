@@ -19,6 +19,7 @@ mod histories;
 mod identity;
 mod log_damage;
 mod log_reader;
+mod machine_failure;
 mod membership;
 mod peers;
 mod recover;

@@ -73,7 +73,11 @@ impl State for Counter {
     }
 
     fn failure(&mut self) -> Option<io::Error> {
-        self.failure.clone().map(Into::into)
+        // A machine need not repeat an error, so the node must remember it.
+        let once = self
+            .failure
+            .take_if(|damage| damage.kind() == DamageKind::Diverged);
+        once.or_else(|| self.failure.clone()).map(Into::into)
     }
 
     fn state_hash(&self) -> Option<u64> {

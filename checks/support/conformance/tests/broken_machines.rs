@@ -30,6 +30,7 @@ enum Flaw {
     HasNoSnapshots,
     AlwaysHasJobs,
     ReportsAFailure,
+    FailsToCommitAfterARestore,
     HashesItsDurableIndex,
 }
 
@@ -43,6 +44,9 @@ struct Machine {
     sum: u64,
     shared: Arc<Mutex<u64>>,
     durable: Arc<AtomicU64>,
+    /// The current batch is a restore.
+    is_restored: bool,
+    commit_has_failed: bool,
 }
 
 fn encode(at: LogId, sum: u64) -> Vec<u8> {
@@ -101,6 +105,8 @@ impl Machine {
             sum,
             shared: Arc::new(Mutex::new(sum)),
             durable: Arc::new(AtomicU64::new(index)),
+            is_restored: false,
+            commit_has_failed: false,
         })
     }
 }
@@ -109,7 +115,7 @@ impl StateMachine for Machine {
     type Output = u64;
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> u64 {
-        self.applied = at;
+        (self.applied, self.commit_has_failed) = (at, false);
         self.sum += u64::from(command[0]);
         *self.shared.lock().unwrap() = self.sum;
         static CHANCE: AtomicU64 = AtomicU64::new(0);
@@ -119,8 +125,14 @@ impl StateMachine for Machine {
         }
     }
 
+    fn batch_applied(&mut self) {
+        self.commit_has_failed =
+            self.flaw == FailsToCommitAfterARestore && std::mem::take(&mut self.is_restored);
+    }
+
     fn failure(&mut self) -> Option<io::Error> {
-        (self.flaw == ReportsAFailure && self.sum > 20).then(|| io::Error::other("out of order"))
+        let has_failed = self.commit_has_failed || self.flaw == ReportsAFailure && self.sum > 20;
+        has_failed.then(|| io::Error::other("out of order"))
     }
 
     fn state_hash(&self) -> Option<u64> {
@@ -131,6 +143,7 @@ impl StateMachine for Machine {
     }
 
     fn skip(&mut self, at: LogId) {
+        self.commit_has_failed = false;
         if self.flaw != IgnoresSkips {
             self.applied = at;
         }
@@ -201,7 +214,7 @@ impl StateMachine for Machine {
             save(&*self.disk, self.flaw, at, sum)?;
         }
         let before = std::mem::replace(&mut self.sum, sum);
-        self.applied = at;
+        (self.applied, self.is_restored) = (at, true);
         if self.flaw == AddsToTheRestoredState {
             self.sum += before;
         }
@@ -263,6 +276,7 @@ fn each_check_can_fail() {
         (HasNoSnapshots, snapshot),
         (AddsToTheRestoredState, restore),
         (RestoresInMemoryOnly, restore),
+        (FailsToCommitAfterARestore, snapshot),
         (HashesItsDurableIndex, "equal states have equal hashes"),
         (ReportsDurableWhenAsked, crash),
         (SavesWithoutSync, crash),

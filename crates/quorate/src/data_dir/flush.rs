@@ -5,6 +5,8 @@ use std::io;
 use quorate_base::disk::is_full;
 use quorate_base::{Damage, StateMachine};
 
+use crate::machine_failure;
+
 /// A machine may hand out other work before its flush, and on a full disk it never finishes.
 const MAX_JOBS: usize = 8;
 
@@ -15,7 +17,7 @@ pub(crate) enum Flush {
     Done,
     /// The flush can be repeated when the disk has space.
     NoSpace,
-    /// A job has returned an error, so the machine must not get another one.
+    /// The machine or its job has reported an error, so it must not get another job.
     Failed(io::Error),
 }
 
@@ -46,11 +48,9 @@ pub(crate) fn flush<S: StateMachine>(machine: &mut S) -> Flush {
         if is_durable(machine) {
             break;
         }
-        if let Some(job) = machine.job(true) {
-            is_unfinished = true;
-            if let Err(error) = job() {
-                return Flush::Failed(error);
-            }
+        match machine_failure::run_job(machine, true) {
+            Ok(has_run) => is_unfinished |= has_run,
+            Err(error) => return Flush::Failed(error),
         }
         if machine.waits_for_room() {
             is_unfinished = true;

@@ -25,6 +25,7 @@ use super::router::lock;
 use crate::error::Fatal;
 use crate::host::pool::Lane;
 use crate::host::work::{blocking, catch_panic};
+use crate::machine_failure;
 
 /// The result of [`Groups::recover`] or [`Groups::restore`]. `Display` says what may have been lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -284,7 +285,8 @@ impl<S: StateMachine> Host<S> {
         };
         let mut load = || {
             let mut machine = (self.open)(group, restored.disk.clone())?;
-            machine.restore(at, &mut snapshot)
+            machine.restore(at, &mut snapshot)?;
+            machine_failure::check(&mut machine)
         };
         catch_panic(|| Ok(load())).map_err(io::Error::other)??;
         Ok(restored)

@@ -23,6 +23,7 @@ use crate::groups::dispute;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging::wait_for_space;
 use crate::host::work::{catch_panic, catch_task_panic};
+use crate::machine_failure;
 
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {
@@ -204,8 +205,10 @@ async fn carry_out<S: StateMachine>(
                     wait_for_space(waiting, restore).await
                 }
             };
-            match restore.await {
-                Ok(()) => restored(machine, at),
+            let restored = restore.await;
+            // Other threads may read what the machine publishes, and no batch need follow soon.
+            match restored.and_then(|()| machine_failure::end_batch(&mut *machine)) {
+                Ok(()) => Flushed::Restored { machine, at },
                 Err(error) => not_restored(machine, at, &error),
             }
         }
@@ -331,9 +334,14 @@ fn rebuild<S: StateMachine>(
     let digest = rebuilt.and_then(|()| {
         machine.level(level);
         let digest = machine.digest()?()?;
-        // This precedes the end of the repair, after which nothing records that the state was outvoted.
-        if keeps_damaged && digest == expected {
-            machine.keep_damaged()?;
+        machine_failure::check(&mut *machine)?;
+        if digest == expected && machine.applied() == at {
+            // This precedes the end of the repair, after which nothing records that the state was outvoted.
+            if keeps_damaged {
+                machine.keep_damaged()?;
+            }
+            // The machine may publish its state now, so that must be verified.
+            machine_failure::end_batch(&mut *machine)?;
         }
         Ok(digest)
     });
@@ -355,17 +363,7 @@ fn rebuild<S: StateMachine>(
             return Flushed::Failed(Fatal::Machine(format!("rebuilding the state at {at}: {error}")));
         }
     };
-    // The machine may publish its state now, so that must be verified.
-    if matches!(outcome, RepairEvent::Rebuilt(Some(digest)) if digest == expected) {
-        machine.batch_applied();
-    }
     Flushed::Rebuilt { machine, at, outcome }
-}
-
-fn restored<S: StateMachine>(mut machine: Box<S>, at: LogId) -> Flushed<S> {
-    // Other threads may read what the machine publishes, and no batch need follow soon.
-    machine.batch_applied();
-    Flushed::Restored { machine, at }
 }
 
 #[cfg(test)]

@@ -21,6 +21,7 @@ use quorate_wal::{Item, Located, Wal, inspect};
 use super::amend;
 use crate::data_dir::files::KEPT_SEGMENT;
 use crate::data_dir::placeholders;
+use crate::machine_failure;
 
 /// A longer log is not replayed, since the result is held in memory.
 const MAX_REPLAY_BYTES: u64 = 128 << 20;
@@ -63,7 +64,7 @@ impl Replayable {
         }
         let mut replayed = empty()?;
         let level = amend::replay_log(&mut replayed, wal, machine.applied(), self.level)?;
-        replayed.batch_applied();
+        machine_failure::end_batch(&mut replayed)?;
         machine.level(level);
         Ok(Some(replayed.digest()?()? == machine.digest()?()?))
     }

@@ -72,7 +72,7 @@ where
             );
             self.after_entry()?;
         }
-        self.machine.batch_applied();
+        end_batch(&mut self.machine)?;
         self.run_job()
     }
 
@@ -82,7 +82,7 @@ where
             Schedule::Eager => (true, true, true),
             Schedule::Random(random) => {
                 if random.below(4) == 0 {
-                    self.machine.batch_applied();
+                    end_batch(&mut self.machine)?;
                 }
                 if random.below(8) == 0 {
                     // Taking a view of the state must not change it.
@@ -93,7 +93,7 @@ where
         };
         self.check_durable()?;
         if ask && self.job.is_none() {
-            self.machine.batch_applied();
+            end_batch(&mut self.machine)?;
             self.job = self.machine.job(urgent);
         }
         // With a backlog, the driver finishes the job before it applies more.
@@ -140,6 +140,12 @@ where
             "the state machine still has work after {MAX_JOBS} calls of `job(true)`"
         ))
     }
+}
+
+/// Ends a batch of entries or a restore.
+pub(super) fn end_batch(machine: &mut impl StateMachine) -> Outcome {
+    machine.batch_applied();
+    must("complete a batch", machine.failure().map_or(Ok(()), Err))
 }
 
 /// Runs code that may panic, as it may without power. Returns `None` if it does.

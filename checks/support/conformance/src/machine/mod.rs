@@ -157,7 +157,7 @@ where
 
     fn restore(&self, machine: &mut S, at: LogId, snapshot: &[u8]) -> Outcome {
         must("restore a snapshot", machine.restore(at, &mut &snapshot[..]))?;
-        machine.batch_applied();
+        life::end_batch(machine)?;
         self.tell_level(machine);
         Ok(())
     }

@@ -409,6 +409,7 @@ impl<S: StateMachine> MachineHost<S> {
         self.place = match std::mem::replace(&mut self.place, Place::Restoring) {
             Place::Here(mut slice) => {
                 ops.append(&mut slice.input.ops);
+                tokens.append(&mut slice.output.abandoned);
                 tokens.extend(slice.input.entries.iter().filter_map(|entry| entry.token));
                 self.is_unsaved = damage == DamageKind::Diverged && self.state.durable < self.state.applied;
                 Place::Stopped(slice.machine)

@@ -406,8 +406,8 @@ impl<S: StateMachine> Driver<S> {
                 self.machine.set_log_space(space);
             }
             Done::Slice(mut slice) => {
-                if let Some((index, error)) = slice.output.failure.take() {
-                    self.machine_failed(&error, format!("applying entry {index}: {error}"))?;
+                if let Some(failure) = slice.output.failure.take() {
+                    self.machine_failed(&failure.error, failure.text)?;
                 }
                 let samples = self
                     .machine

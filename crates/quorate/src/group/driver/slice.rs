@@ -1,10 +1,11 @@
 //! A *slice* is one period of work on the state machine: the waiting reads, then committed entries, then a
 //! request for the next job. It runs outside the runtime, so the driver continues however long it takes. No
 //! other code of the driver calls the machine, except to hand it to the flusher for a restore.
+//!
+//! A slice asks for the machine's [failure](StateMachine::failure) after each of these steps, and ends at the first.
 
 use std::collections::VecDeque;
 use std::io;
-use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -20,6 +21,7 @@ use crate::error::Fatal;
 use crate::group::log_reader::LogAccess;
 use crate::group::status::Space;
 use crate::host::work::explain_panic;
+use crate::machine_failure;
 
 /// The state machine with the input and the output of a slice. It is reused, so that its lists keep their
 /// memory.
@@ -55,13 +57,21 @@ pub(crate) struct Output<S: StateMachine> {
     pub answers: Vec<(Token, S::Output)>,
     pub opened: Vec<(StreamId, io::Result<OpenedSnapshot>)>,
     pub job: Option<Job>,
-    /// The entry at which the machine has failed, and why. That entry stays in the input.
-    pub failure: Option<(Index, io::Error)>,
+    pub failure: Option<MachineFailure>,
+    /// The proposals of a batch that has failed. Their outputs are discarded.
+    pub abandoned: Vec<Token>,
     /// The number of entries applied, and how long that took.
     pub applied: (u64, Duration),
     /// How long the whole slice took.
     pub took: Duration,
     pub state: MachineState,
+}
+
+/// An error that the machine has reported.
+pub(crate) struct MachineFailure {
+    pub error: io::Error,
+    /// The error, and when it occurred.
+    pub text: String,
 }
 
 /// A view of the state after this entry.
@@ -122,6 +132,7 @@ impl<S: StateMachine> Slice<S> {
                 opened: Vec::new(),
                 job: None,
                 failure: None,
+                abandoned: Vec::new(),
                 applied: (0, Duration::ZERO),
                 took: Duration::ZERO,
                 state: MachineState::of(&*machine, applied, false),
@@ -134,35 +145,56 @@ impl<S: StateMachine> Slice<S> {
     /// Runs the slice. It blocks for as long as the machine does.
     pub(crate) fn run(&mut self, context: &Context<S>) -> Result<(), Fatal> {
         let (_runtime, _span) = (context.runtime.enter(), context.span.enter());
+        self.output.applied = (0, Duration::ZERO);
+        if let Err(failure) = self.work(context) {
+            (self.output.failure, self.output.job) = (Some(failure), None);
+            self.input.wants_job = false;
+        }
+        Ok(())
+    }
+
+    fn work(&mut self, context: &Context<S>) -> Result<(), MachineFailure> {
         let began = Instant::now();
         self.take_levels();
+        // A job, or a thread of the machine itself, may have failed since the last slice.
+        self.check("after")?;
         // Reads come first, so that they see no entry that the node's status does not show yet.
         while let Some(read) = context.reads.pop() {
             read(Ok(&self.machine));
+            self.check("reading the state after")?;
             if began.elapsed() >= context.length {
                 break;
             }
         }
-        for (stream, needs_digest) in self.input.opens.drain(..) {
+        for (stream, needs_digest) in std::mem::take(&mut self.input.opens) {
             let opened = self.machine.snapshot_for_peer().and_then(|reader| {
                 let digest = needs_digest.then(|| self.machine.digest()).transpose()?;
                 Ok((self.machine.applied(), reader, digest))
             });
+            self.check("taking a snapshot after")?;
             self.output.opened.push((stream, opened));
         }
-        if self.apply(context).is_break() {
-            return Ok(());
-        }
+        let before = self.output.state.applied;
+        self.apply(context).inspect_err(|_| self.abandon_batch(before))?;
         if self.input.checks_state {
             self.sampler.check(&*self.machine, self.output.state.applied);
         }
         if self.input.wants_job {
             self.ask_for_job();
         }
+        self.check("after")?;
         let job_runs = self.input.job_runs || self.output.job.is_some();
         self.output.state = MachineState::of(&*self.machine, self.output.state.applied, job_runs);
         self.output.took = began.elapsed();
         Ok(())
+    }
+
+    /// `when` precedes the last applied entry in the error's text.
+    fn check(&mut self, when: &str) -> Result<(), MachineFailure> {
+        machine_failure::check(&mut *self.machine).map_err(|error| MachineFailure {
+            text: format!("{when} entry {}: {error}", self.output.state.applied),
+            error,
+        })
     }
 
     fn take_levels(&mut self) {
@@ -192,11 +224,10 @@ impl<S: StateMachine> Slice<S> {
         self.input.entries.pop_front()
     }
 
-    /// Breaks if the machine has failed.
-    fn apply(&mut self, context: &Context<S>) -> ControlFlow<()> {
-        self.output.applied = (0, Duration::ZERO);
+    /// Applies one batch of entries.
+    fn apply(&mut self, context: &Context<S>) -> Result<(), MachineFailure> {
         if !self.input.has_ops() {
-            return ControlFlow::Continue(());
+            return Ok(());
         }
         let began = Instant::now();
         let mut count = 0;
@@ -208,41 +239,34 @@ impl<S: StateMachine> Slice<S> {
                 self.input.entries.push_front(entry);
                 break;
             }
-            let (at, token) = (entry.at, entry.token);
+            let index = entry.at.index;
             self.apply_entry(entry);
-            if let Some(error) = self.machine.failure() {
-                self.fail(at, token, error);
-                return ControlFlow::Break(());
-            }
-            self.sampler.applied(&*self.machine, at.index);
+            self.check("applying")?;
+            self.sampler.applied(&*self.machine, index);
             count += 1;
             if began.elapsed() >= context.length {
                 break;
             }
         }
         if count > 0 {
+            self.machine.batch_applied();
+            self.check("completing the batch that ends at")?;
             let applied = self.output.state.applied;
             context.log.applied.store(applied.0, Ordering::Release);
-            self.machine.batch_applied();
             self.output.applied = (count, began.elapsed());
         }
-        ControlFlow::Continue(())
+        Ok(())
     }
 
-    /// Takes back the entry that the machine has failed to apply, and discards its output.
+    /// Takes back the entries after `before`. The machine may commit them only at the end of the batch, so its state
+    /// can lack all of them.
     #[cold]
-    fn fail(&mut self, at: LogId, token: Option<Token>, error: io::Error) {
-        self.output.answers.retain(|answer| Some(answer.0) != token);
-        self.output.state.applied = Index(at.index.0 - 1);
-        self.output.failure = Some((at.index, error));
-        self.input.wants_job = false;
-        let (command, level) = (None, None);
-        self.input.entries.push_front(ToApply {
-            at,
-            command,
-            token,
-            level,
-        });
+    fn abandon_batch(&mut self, before: Index) {
+        let output = &mut self.output;
+        output.state.applied = before;
+        output
+            .abandoned
+            .extend(output.answers.drain(..).map(|(token, _)| token));
     }
 
     fn apply_entry(&mut self, entry: ToApply) {

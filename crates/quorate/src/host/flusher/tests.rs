@@ -276,3 +276,68 @@ fn a_snapshot_waits_for_space_to_save_a_disputed_state() {
         );
     }
 }
+
+/// Reports an error after each batch, as if its commit had failed.
+struct FailsToCommit(Option<Damage>);
+
+impl State for FailsToCommit {
+    type Output = ();
+
+    fn apply(&mut self, _: LogId, _: &Bytes) {}
+
+    fn save(&self) -> Vec<u8> {
+        Vec::new()
+    }
+
+    fn load(&mut self, _: &[u8]) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        Some(7)
+    }
+
+    fn batch_applied(&mut self) {
+        self.0 = Some(Damage::new(DamageKind::Corrupt, "injected"));
+    }
+
+    fn failure(&mut self) -> Option<io::Error> {
+        self.0.take().map(Into::into)
+    }
+}
+
+fn fails_to_commit() -> (StateDisk, Box<Checkpointed<FailsToCommit>>) {
+    let disk = StateDisk::new(MemDisk::default().shared());
+    let machine = Checkpointed::open(Arc::new(disk.clone()), FailsToCommit(None)).unwrap();
+    (disk, Box::new(machine))
+}
+
+#[tokio::test]
+async fn a_snapshot_whose_commit_fails_is_neither_restored_nor_rebuilt() {
+    let replace = async |repair| {
+        let (disk, machine) = fails_to_commit();
+        stage_snapshot(Arc::new(disk.clone()));
+        let op = FlushOp::Replace {
+            machine,
+            at: LogId::new(1, 7),
+            disposal: Disposal::Spare,
+            repair,
+        };
+        carry_out(op, &disk, &Weak::new(), &false.into()).await
+    };
+    assert!(matches!(replace(None).await, Flushed::NotRestored { .. }));
+    let (level, expected) = (1, 7);
+    let Flushed::Rebuilt { outcome, .. } = replace(Some(Rebuild { level, expected })).await else {
+        panic!("damage is not fatal");
+    };
+    assert!(matches!(outcome, RepairEvent::Rebuilt(None)), "{outcome:?}");
+}
+
+#[test]
+fn a_machine_that_reports_a_failure_is_not_flushed() {
+    let (_, mut machine) = fails_to_commit();
+    machine.apply(LogId::new(1, 1), &Bytes::new());
+    machine.batch_applied();
+    assert!(matches!(flush_disputed(&mut *machine), Flush::Failed(_)));
+    assert_eq!(machine.durable().0, 0);
+}
