@@ -31,6 +31,7 @@
 
 mod client;
 mod codec;
+mod fingerprint;
 mod state;
 mod strict;
 

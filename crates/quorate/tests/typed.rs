@@ -231,6 +231,35 @@ async fn invalid_commands_and_replies_affect_only_their_proposer() {
     stop(node).await;
 }
 
+#[derive(Default, Serialize, Deserialize)]
+struct Setting(Option<u8>);
+
+impl TypedState for Setting {
+    /// `Some(None)` would decode as `None`, which changes nothing.
+    type Command = Option<Option<u8>>;
+    type Reply = Option<u8>;
+
+    fn apply(&mut self, _: LogId, change: Self::Command) -> Self::Reply {
+        self.0 = change.unwrap_or(self.0);
+        self.0
+    }
+}
+
+#[tokio::test]
+async fn a_command_that_would_change_is_an_error() {
+    let dir = TempDir::new();
+    let node = start_alone::<Setting>(dir.path()).await.unwrap();
+    let mut session = within(node.0.session()).await.unwrap();
+    let result = within(node.0.execute(Some(None))).await;
+    assert!(matches!(result, Err(Error::Command(_))), "{result:?}");
+    let result = within(session.execute(Some(None))).await;
+    assert!(matches!(result, Err(Error::Command(_))), "{result:?}");
+    for change in [Some(Some(7)), None] {
+        assert_eq!(within(session.execute(change)).await, Ok(Some(7)));
+    }
+    stop(node).await;
+}
+
 #[tokio::test]
 async fn an_unreadable_state_never_replaces_the_checkpoint() {
     let value = Value::Unreadable;

@@ -15,7 +15,7 @@ use crate::group::session::{Answer, Session, SessionCommand, SessionError, Sessi
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error<E> {
-    /// The command was not proposed, because it cannot be encoded and decoded again.
+    /// The command was not proposed, because it does not survive encoding and decoding.
     #[error("not executed: invalid command: {0}")]
     Command(CodecError),
     /// The proposal failed. The value says whether the command may have been executed.
@@ -29,7 +29,7 @@ pub enum Error<E> {
 /// The bytes that [`Handle::execute`] proposes, for test harnesses and other code that takes raw commands.
 ///
 /// # Errors
-/// If the command cannot be encoded and decoded again.
+/// If the command does not survive encoding and decoding.
 pub fn encode_command<T: TypedState>(command: &T::Command) -> Result<Bytes, CodecError> {
     let command = codec::encode_for_log(command)?.into();
     Ok(SessionCommand::Plain { command }.encode())

@@ -11,6 +11,7 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::fingerprint;
 use super::strict::Fields;
 use crate::checkpoint::Body;
 
@@ -39,6 +40,9 @@ pub enum CodecError {
     /// The command has too many levels of nesting.
     #[error("more than {MAX_COMMAND_DEPTH} levels of nesting")]
     TooDeep,
+    /// The value would not be the same after decoding.
+    #[error("it would decode to a different value, as `Some(None)` and `Some(())` decode to `None`")]
+    Changed,
 }
 
 pub(super) fn encode<V: Serialize + ?Sized>(value: &V) -> Result<Vec<u8>, CodecError> {
@@ -115,7 +119,11 @@ pub(super) fn encode_for_log<V: Serialize + DeserializeOwned>(value: &V) -> Resu
     if let Err(DecodeError::DepthLimitExceeded) = IgnoredAny::deserialize(&mut structure) {
         return Err(CodecError::TooDeep);
     }
-    decode::<V>(&bytes)?;
+    let hash = |value| fingerprint::of(value).map_err(|error| CodecError::Serialize(error.to_string()));
+    let decoded = decode::<V>(&bytes)?;
+    if hash(value)? != hash(&decoded)? {
+        return Err(CodecError::Changed);
+    }
     Ok(bytes)
 }
 
@@ -276,13 +284,59 @@ mod tests {
         let scalars = (true, 'é', -1_i8, i64::MIN, i128::MIN, 0.5_f32, 0.1_f64, ());
         let text = (String::from("text"), std::ffi::CString::from(c"bytes"));
         let value = (scalars, text, address, std::time::Duration::MAX, Ok::<(), u8>(()));
+        encode_for_log(&value).unwrap();
         assert_eq!(convert(&value), Ok(value));
     }
 
-    /// The guide warns of this.
     #[test]
-    fn nested_options_collapse() {
-        assert_eq!(convert::<Option<Option<u8>>>(&Some(None::<u8>)), Ok(None));
+    fn a_value_that_would_change_is_rejected() {
+        #[derive(Serialize, Deserialize)]
+        struct Newtype(Option<u8>);
+        #[derive(Serialize, Deserialize)]
+        #[serde(untagged)]
+        enum Untagged {
+            Small(u8),
+            Large(u64),
+        }
+        #[derive(Serialize, Deserialize)]
+        enum Place {
+            Nested(Option<Option<u8>>),
+            Unit(u8, Option<()>),
+            Wrapped { value: Option<Newtype> },
+            Elements(Vec<Option<()>>),
+            Keys(BTreeMap<Option<()>, u8>),
+            Values(BTreeMap<u8, Option<()>>),
+            Untagged(Untagged),
+            Unread(#[serde(deserialize_with = "zero")] u8),
+        }
+        fn zero<'de, D: serde::Deserializer<'de>>(input: D) -> Result<u8, D::Error> {
+            u8::deserialize(input).map(|_| 0)
+        }
+        for changes in [false, true] {
+            let unit = changes.then_some(());
+            for place in [
+                Place::Nested(Some((!changes).then_some(1))),
+                Place::Unit(1, unit),
+                Place::Wrapped {
+                    value: unit.map(|()| Newtype(None)),
+                },
+                Place::Elements(vec![None, unit]),
+                Place::Keys([(unit, 1)].into()),
+                Place::Values([(1, unit)].into()),
+                Place::Untagged(Untagged::Large(if changes { 1 } else { 1000 })),
+                Place::Unread(changes.into()),
+            ] {
+                let expected = changes.then_some(CodecError::Changed);
+                assert_eq!(encode_for_log(&place).err(), expected);
+            }
+        }
+    }
+
+    #[test]
+    fn another_order_of_an_unordered_collection_is_no_change() {
+        let set: std::collections::HashSet<u32> = (0..100).collect();
+        let map: std::collections::HashMap<_, _> = set.iter().map(|n| (*n, n.to_string())).collect();
+        encode_for_log(&(set, map)).unwrap();
     }
 
     #[test]
