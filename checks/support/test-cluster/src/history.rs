@@ -141,6 +141,8 @@ struct Slot {
 #[derive(Default)]
 pub(crate) struct History {
     slots: BTreeMap<Index, Slot>,
+    /// A table of sessions has passed a command on to the state under test.
+    pub has_executed: bool,
 }
 
 impl History {

@@ -5,6 +5,7 @@
 //! entry, it is applied as a batch of its own, so that a difference is traced to one command. After that,
 //! batch boundaries and the use of `apply_without_output` vary, since the state must not depend on them.
 
+use std::any::{Any, TypeId};
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
 use std::io;
@@ -12,6 +13,7 @@ use std::sync::Arc;
 
 use quorate_base::{Disk, Index, Job, LogId, LogRetention, NodeId, SnapshotReader, StateMachine};
 use quorate_node::event::{StreamId, Token};
+use quorate_node::session::Answer;
 use quorate_node::{Event, MachineOp, ToApply, staging};
 
 use crate::failure::{Failure, FailureKind, Stop, guard};
@@ -39,6 +41,11 @@ pub(crate) enum Work {
 pub(crate) enum Trap {
     Job,
     Restore,
+}
+
+/// Whether a table of sessions decides which commands reach the state under test.
+pub(crate) fn has_sessions<S: StateMachine>() -> bool {
+    TypeId::of::<S::Output>() == TypeId::of::<Answer>()
 }
 
 /// An outgoing snapshot.
@@ -305,12 +312,15 @@ impl<S: StateMachine> Machine<S> {
         };
         let compares = cx.compare_outputs.is_some()
             && (!cx.history.is_confirmed(at.index) || self.witness.origin == Origin::Replay || cx.rng.coin());
-        if entry.token.is_none() && !compares {
+        let needs_answer = has_sessions::<S>() && !cx.history.has_executed;
+        if entry.token.is_none() && !compares && !needs_answer {
             self.call("`apply`", |state| state.apply_without_output(at, command))?;
             return self.check_failure();
         }
         let output = self.call("`apply`", |state| state.apply(at, command))?;
         self.check_failure()?;
+        let answer = (&output as &dyn Any).downcast_ref::<Answer>();
+        cx.history.has_executed |= matches!(answer, Some(Answer::Done(_)));
         if let Some(projection) = &cx.compare_outputs {
             let value = self.call("comparing an output", |_| projection(&output))?;
             cx.history

@@ -13,7 +13,7 @@ use quorate_node::handshake::FEATURE_LEVEL;
 
 use crate::failure::{Failure, FailureKind};
 use crate::history::Projection;
-use crate::machine::Machine;
+use crate::machine::{Machine, has_sessions};
 use crate::parts::rng::Rng;
 use crate::random::Run;
 use crate::report::Report;
@@ -126,7 +126,7 @@ impl<S: StateMachine> TestCluster<S> {
     /// seconds.
     ///
     /// # Errors
-    /// The first failure.
+    /// The first failure. It is a [`Usage`](FailureKind::Usage) failure if no command has reached `apply`.
     pub fn run<C: Into<Bytes>>(&self, command: impl FnMut(&mut Rng) -> C + Clone) -> Result<Report, Failure> {
         let of_seed = |seed| {
             move |mut failure: Failure| {
@@ -143,8 +143,20 @@ impl<S: StateMachine> TestCluster<S> {
         let mut first = run(self.first_seed)?;
         let finished = Instant::now();
         let mut report = Report::default();
+        let mut has_executed = first.cx.history.has_executed;
         for offset in 1..self.seeds {
-            report += run(self.first_seed.wrapping_add(offset))?.cx.report;
+            let world = run(self.first_seed.wrapping_add(offset))?;
+            has_executed |= world.cx.history.has_executed;
+            report += world.cx.report;
+        }
+        if has_sessions::<S>() && !has_executed {
+            let why = "no command has reached `apply`, so nothing was tested: generate the commands with \
+                       `typed::encode_command`, or as `SessionCommand::Plain { command }.encode()`";
+            return Err(of_seed(self.first_seed)(Failure::new(
+                FailureKind::Usage,
+                &[],
+                why,
+            )));
         }
         std::thread::sleep(REPLAY_DELAY.saturating_sub(finished.elapsed()));
         let id = first.next_id();

@@ -2,7 +2,9 @@
 
 use std::cell::RefCell;
 
-use quorate_test_cluster::{FailureKind, Rng};
+use quorate::typed::{self, TypedState};
+use quorate::{LogId, SessionCommand};
+use quorate_test_cluster::{FailureKind, Rng, TestCluster};
 
 use crate::journal::{self, Flaw};
 use crate::tally::{Quirk, cluster, command};
@@ -113,4 +115,32 @@ fn runs_that_would_check_nothing_are_refused() {
     let too_large = bytes::Bytes::from(vec![0; 2 << 20]);
     let failure = correct().run(|_| too_large.clone()).unwrap_err();
     assert_eq!(failure.kind, FailureKind::Usage);
+}
+
+#[derive(Default, serde::Serialize, serde::Deserialize)]
+struct Total(u64);
+
+impl TypedState for Total {
+    type Command = u64;
+    type Reply = ();
+
+    fn apply(&mut self, _: LogId, n: u64) {
+        self.0 += n;
+    }
+}
+
+#[test]
+fn a_run_whose_commands_never_reach_apply_is_refused() {
+    let cluster = TestCluster::new(typed::open::<Total>).seeds(1);
+    // Opening a session changes the table of sessions, but not the state under test.
+    for command in ["1".into(), SessionCommand::Open { limit: 9 }.encode()] {
+        let failure = cluster.run(|_| command.clone()).unwrap_err();
+        assert_eq!(failure.kind, FailureKind::Usage);
+        assert!(
+            failure.to_string().contains("`typed::encode_command`"),
+            "{failure}"
+        );
+    }
+    let command = typed::encode_command::<Total>(&1).unwrap();
+    assert!(cluster.run(|_| command.clone()).unwrap().commands > 0);
 }
