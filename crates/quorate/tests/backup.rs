@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate::typed::{self, TypedSession, TypedState};
 use quorate::{
-    Builder, Config, Index, LogId, NodeId, Session, SessionCommand, SessionId, SnapshotReader, StartError,
-    StateMachine, backup, start,
+    Builder, Config, Index, LogId, NodeId, Session, SessionCommand, SessionError, SessionId, SnapshotReader,
+    StartError, StateMachine, backup, start,
 };
 use serde::{Deserialize, Serialize};
 
@@ -138,6 +138,26 @@ async fn a_prefix_of_the_entries_restores_an_earlier_state() {
         stop(node).await;
     }
     assert_ne!(ids[0], ids[1], "members with different states reject each other");
+}
+
+#[tokio::test]
+async fn a_session_that_the_backup_lacks_is_not_mistaken_for_a_new_one() {
+    let backup = Backup::take().await;
+    let mut lost = None;
+    // Both clusters open a session at the same index. The second one is a restore of the first.
+    for n in [1, 2] {
+        let dir = TempDir::new();
+        backup.restore(alone(dir.path())).unwrap();
+        let node = resume(dir.path()).start(typed::open::<Total>).await.unwrap();
+        let mut session = within(node.0.session()).await.unwrap();
+        assert_eq!(within(session.execute(n)).await, Ok(111 + n));
+        if let Some(id) = lost.replace(session.id()) {
+            let mut session = TypedSession::from(Session::resume(node.0.clone(), id, 0));
+            let expired = typed::Error::Propose(SessionError::Expired { maybe_done: false });
+            assert_eq!(within(session.execute(1)).await, Err(expired));
+        }
+        stop(node).await;
+    }
 }
 
 #[tokio::test]

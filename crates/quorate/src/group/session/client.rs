@@ -26,7 +26,7 @@ const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_millis(10), Durat
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum SessionError {
     /// The session was closed, or was evicted because there were too many and all others were used more
-    /// recently. Or it belongs to another of [many groups](crate::Groups).
+    /// recently. Or a restore or recovery has lost it, or it belongs to another of [many groups](crate::Groups).
     #[error("the session has expired{}", if *.maybe_done { "; whether the command was executed is unknown" } else { "" })]
     Expired {
         /// An earlier attempt at this command may have been executed. If false, it was not executed and never
@@ -99,12 +99,12 @@ impl<S: StateMachine<Output = Answer>> Session<S> {
     /// # Errors
     /// As [`open`](Session::open).
     pub async fn open_within(handle: Handle<S>, limit: u32) -> Result<Session<S>, SessionError> {
-        let level = handle
-            .shared()
-            .hosting
-            .as_ref()
-            .map(|hosting| hosting.level.load(Ordering::Acquire));
-        let open = if level >= Some(RESHAPE_LEVEL) {
+        let level = match &handle.shared().hosting {
+            Some(hosting) => hosting.level.load(Ordering::Acquire),
+            None => handle.feature_level(),
+        };
+        // An index does not identify a session: other groups have the same ones, and a restore or recovery reuses them.
+        let open = if level >= RESHAPE_LEVEL {
             SessionCommand::salted_open(limit, RandomState::default().hash_one(()))
         } else {
             SessionCommand::Open { limit }.encode()
