@@ -1,6 +1,9 @@
-//! Backup and restore for any [`StateMachine`]. A backup is a [snapshot](Handle::snapshot) and, optionally, the
-//! [committed entries](Handle::committed_entries) after it. [`restore`] bootstraps a new cluster from them. The
-//! application decides where and how to store both; `docs/library/backup.md` has the procedure.
+//! Backup and restore for any [`StateMachine`]. A backup is a [snapshot](Handle::backup) and, optionally, the
+//! [entries](crate::CommittedEntries::recv_sealed) after it. Both are *sealed*: they name their cluster and position,
+//! and have checksums. [`restore`] verifies them, and bootstraps a new cluster from them. The application decides
+//! where to store both; `docs/library/backup.md` has the procedure.
+
+pub(crate) mod seal;
 
 use std::fmt;
 use std::io::{self, Read};
@@ -17,6 +20,7 @@ use crate::found::found;
 use crate::group::handle::Handle;
 use crate::host::work::catch_panic;
 use crate::machine_failure;
+use seal::{Sealer, Source, Unsealer};
 
 /// Replay lets the state machine flush after this many entries, which bounds its memory.
 const BATCH_ENTRIES: u64 = 1024;
@@ -27,8 +31,8 @@ const MIN_FLUSHES: usize = 16;
 /// The pauses between these requests.
 const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_millis(1), Duration::from_millis(100));
 
-/// A consistent view of the state, in the format that [`StateMachine::restore`] takes. Reading it may block, so
-/// do that outside of asynchronous tasks. The node continues meanwhile.
+/// A consistent view of the state. Reading it may block, so do that outside of asynchronous tasks. The node
+/// continues meanwhile.
 ///
 /// If the state machine panics while it produces the bytes, that read and all later ones return an error.
 pub struct Snapshot {
@@ -72,7 +76,7 @@ impl Read for Snapshot {
     }
 }
 
-/// Why [`Handle::snapshot`] failed.
+/// Why [`Handle::backup`] failed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
@@ -85,31 +89,52 @@ pub enum SnapshotError {
 }
 
 impl<S: StateMachine> Handle<S> {
-    /// Takes a snapshot of this node's state. It includes every command that any node has answered before this
-    /// call.
+    /// Takes a sealed snapshot of this node's state, for [`restore`] or [`Groups::restore`](crate::Groups::restore).
+    /// It includes every command that any node has answered before this call.
     ///
     /// # Errors
     /// As [`read`](Handle::read), or if the state machine fails.
+    pub async fn backup(&self) -> Result<Snapshot, SnapshotError> {
+        let (at, state) = self.view().await?;
+        let sealer = Sealer::new(Source::of(self).origin(), at, state);
+        Ok(Snapshot {
+            at,
+            reader: Ok(Box::new(sealer)),
+        })
+    }
+
+    /// Like [`backup`](Handle::backup), but without a seal, in the format that [`StateMachine::restore`] takes.
+    ///
+    /// # Errors
+    /// As [`backup`](Handle::backup).
+    #[deprecated = "a restore cannot verify this snapshot or its entries: use `backup` and `CommittedEntries::recv_sealed`"]
     pub async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
-        let opened = self.read(|machine| (machine.applied(), machine.snapshot()));
-        let (at, reader) = opened.await?;
-        let reader = Ok(reader.map_err(SnapshotError::Machine)?);
+        let (at, state) = self.view().await?;
+        let reader = Ok(state);
         Ok(Snapshot { at, reader })
+    }
+
+    async fn view(&self) -> Result<(LogId, Box<dyn SnapshotReader>), SnapshotError> {
+        let opened = self.read(|machine| (machine.applied(), machine.snapshot()));
+        let (at, state) = opened.await?;
+        Ok((at, state.map_err(SnapshotError::Machine)?))
     }
 }
 
 /// Prepares [`Config::data_dir`] for a member of a new cluster, and returns the cluster's ID. This blocks.
 ///
-/// The state is that of `snapshot`, taken at the entry `at`, after applying `entries`: the position and command
-/// of each [entry](crate::CommittedEntry) that follows it. Call this for every initial member, with the same
-/// members and the same backup, before any of them starts. The rules of [`found`] apply; with a
+/// The state is that of `snapshot`, taken at the entry `at`, after applying the
+/// [`entries`](crate::CommittedEntries::recv_sealed) that follow it. Call this for every initial member, with the same
+/// members and the same backup, before any of them starts. The rules of [`found`] apply. With a
 /// [token](Config::token), members that were restored from different backups reject each other.
 ///
+/// A backup without seals, as version 0.4.0 and earlier took it, is restored too. Only its indexes can be checked.
+///
 /// # Errors
-/// As [`found`]. [`StartError::Machine`] if the backup cannot be read, an entry is missing, or the state machine
-/// fails or makes nothing durable for four times [`Config::timeout`]. No node starts on the directory then, and
-/// the call can be repeated. If the state machine writes files without its [`Disk`], delete them first: a machine
-/// that opens with applied entries is refused.
+/// As [`found`]. [`StartError::Machine`] if the backup cannot be read or was altered, an entry is missing or belongs
+/// to another cluster, or the state machine fails or makes nothing durable for four times [`Config::timeout`]. No node
+/// starts on the directory then, and the call can be repeated. If the state machine writes files without its
+/// [`Disk`], delete them first: a machine that opens with applied entries is refused.
 pub fn restore<S: StateMachine>(
     config: Config,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
@@ -132,12 +157,15 @@ pub fn restore<S: StateMachine>(
             );
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));
         }
-        let mut snapshot = crc32c::Crc32cReader::new(snapshot);
-        machine.restore(at, &mut snapshot)?;
+        let mut snapshot = Unsealer::open(snapshot, at)?;
+        let mut state = crc32c::Crc32cReader::new(&mut snapshot);
+        machine.restore(at, &mut state)?;
+        let mut checksum = state.crc32c();
+        let mut following = snapshot.finish()?;
         machine_failure::end_batch(&mut machine)?;
-        let mut checksum = snapshot.crc32c();
         for entry in entries {
-            let (at, command) = entry?;
+            let (at, stored) = entry?;
+            let command = following.unseal(at, stored)?;
             replay(&mut machine, at, command.as_ref())?;
             checksum = crc32c::crc32c_append(checksum, command.as_deref().unwrap_or_default());
         }

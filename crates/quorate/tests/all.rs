@@ -2,6 +2,7 @@
 //! would be linked with everything below it.
 
 mod backup;
+mod backup_seals;
 mod bounded;
 mod certificate_forms;
 mod checkpoint;

@@ -39,6 +39,10 @@ struct Backup {
 
 impl Backup {
     /// One session adds 1 before the snapshot, and 10 and 100 after it. The cluster is then lost.
+    #[expect(
+        deprecated,
+        reason = "without seals, faults reach the checks that these tests cover"
+    )]
     async fn take() -> Backup {
         let dir = TempDir::new();
         let node = start(alone(dir.path()), typed::open::<Total>).await.unwrap();
@@ -201,6 +205,7 @@ async fn a_faulty_backup_is_rejected_and_the_restore_can_be_repeated() {
 }
 
 #[tokio::test]
+#[expect(deprecated, reason = "the entries are made up, and have no seals")]
 async fn a_machine_with_its_own_storage_is_restored_durably_or_not_at_all() {
     let dir = TempDir::new();
     let node = start(alone(dir.path()), Sum::open).await.unwrap();

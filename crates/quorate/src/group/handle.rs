@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_base::{Index, NodeId, StateMachine, Term};
+use quorate_base::{GroupId, Index, NodeId, StateMachine, Term};
 use quorate_env::JoinSet;
 use quorate_node::groups::Recovery;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -63,6 +63,7 @@ pub(crate) struct Shared<S: StateMachine> {
 
 /// What a replica of one of many groups shares with its host.
 pub(crate) struct Hosting {
+    pub group: GroupId,
     /// The group's share of the host's memory.
     pub share: Arc<Share>,
     /// The committed feature level of the hosts.

@@ -7,9 +7,11 @@ use std::future::poll_fn;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use quorate_base::{Index, StateMachine};
+use bytes::Bytes;
+use quorate_base::{Index, LogId, StateMachine};
 use thiserror::Error;
 
+use crate::backup::seal::{Source, seal_entry};
 use crate::group::handle::Handle;
 use crate::group::log_reader::{CommittedEntry, LogReadError, LogReader};
 
@@ -25,7 +27,7 @@ type Fetch =
 #[non_exhaustive]
 pub enum SubscriptionError {
     /// The next entry was compacted, or this node received a snapshot in its place. Continue from a
-    /// [snapshot](Handle::snapshot), or on a member that still has the entry.
+    /// [snapshot](Handle::backup), or on a member that still has the entry.
     #[error("the entry is compacted: the log starts at entry {first}")]
     Compacted {
         /// The first entry in the log.
@@ -50,6 +52,7 @@ impl<S: StateMachine> Handle<S> {
         let next = from.max(Index(1));
         CommittedEntries {
             next,
+            source: Source::of(self),
             buffer: VecDeque::new(),
             fetch: Ok(Box::pin(fetch(self.log_reader(), next))),
         }
@@ -66,6 +69,7 @@ impl<S: StateMachine> Handle<S> {
 /// dropped. A host of many groups does not wait, so let its subscriptions catch up before the shutdown.
 pub struct CommittedEntries {
     next: Index,
+    source: Source,
     buffer: VecDeque<CommittedEntry>,
     /// The read of the entries after the buffer, or why there are none. It is stored here so that a cancelled
     /// `recv` loses no progress.
@@ -88,6 +92,16 @@ impl CommittedEntries {
     /// that no applied entry is missing.
     pub async fn recv(&mut self) -> Result<CommittedEntry, SubscriptionError> {
         poll_fn(|context| self.poll_recv(context)).await
+    }
+
+    /// Like [`recv`](CommittedEntries::recv), for a backup. Returns the entry in the form that
+    /// [`restore`](crate::backup::restore) takes: its position, and sealed bytes, which are never `None`.
+    ///
+    /// # Errors
+    /// As [`recv`](CommittedEntries::recv).
+    pub async fn recv_sealed(&mut self) -> Result<(LogId, Option<Bytes>), SubscriptionError> {
+        let CommittedEntry { at, command, .. } = self.recv().await?;
+        Ok((at, Some(seal_entry(self.source.origin(), at, command.as_deref()))))
     }
 
     /// The polling form of [`recv`](CommittedEntries::recv), for implementing a `Stream`.

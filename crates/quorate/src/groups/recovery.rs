@@ -22,6 +22,7 @@ use super::inspect::{Reports, has_quorum, is_intact, is_unseen, log_order, stran
 use super::moves::Outages;
 use super::replica::Host;
 use super::router::lock;
+use crate::backup::seal::Unsealer;
 use crate::error::Fatal;
 use crate::host::pool::Lane;
 use crate::host::work::{blocking, catch_panic};
@@ -165,14 +166,14 @@ impl<S: StateMachine> Groups<S> {
         self.finish_recovery(result, version, false, hosts).await
     }
 
-    /// Gives a group the state of a [snapshot](crate::Handle::snapshot) of the entry `at`, and returns when it has these
+    /// Gives a group the state of a [snapshot](crate::Handle::backup) of the entry `at`, and returns when it has these
     /// replicas. The group may have lost its majority, have been removed, or be unknown to this cluster. **All of its
     /// replicas are discarded**, after the snapshot has been loaded on this host.
     ///
     /// If this host stops meanwhile, the group may be left without a state. Repeat the call then.
     ///
     /// # Errors
-    /// [`GroupError::Snapshot`] if the snapshot cannot be loaded. Otherwise as [`recover`](Groups::recover).
+    /// [`GroupError::Snapshot`] if the snapshot is corrupt or cannot be loaded. Otherwise as [`recover`](Groups::recover).
     pub async fn restore(
         &self,
         group: GroupId,
@@ -269,7 +270,7 @@ impl<S: StateMachine> Groups<S> {
 }
 
 impl<S: StateMachine> Host<S> {
-    fn load_snapshot(&self, group: GroupId, at: LogId, mut snapshot: impl Read) -> io::Result<Restored> {
+    fn load_snapshot(&self, group: GroupId, at: LogId, snapshot: impl Read) -> io::Result<Restored> {
         if at.index == Index::ZERO || at.term == Term::ZERO || at.index.0.max(at.term.0) > u64::MAX / 2 {
             return Err(io::Error::new(
                 io::ErrorKind::InvalidInput,
@@ -283,9 +284,11 @@ impl<S: StateMachine> Host<S> {
             disk,
             lane: self.pool.lane(),
         };
-        let mut load = || {
+        let load = || {
+            let mut snapshot = Unsealer::open(snapshot, at)?;
             let mut machine = (self.open)(group, restored.disk.clone())?;
             machine.restore(at, &mut snapshot)?;
+            snapshot.finish()?;
             machine_failure::check(&mut machine)
         };
         catch_panic(|| Ok(load())).map_err(io::Error::other)??;

@@ -367,6 +367,7 @@ impl<S: StateMachine> Host<S> {
             states,
         } = *opened;
         let hosting = Hosting {
+            group,
             share: self.router.budget.share(),
             level: self.level.clone(),
             is_blocked: false.into(),

@@ -1,0 +1,188 @@
+//! A restore rejects a backup that was altered, or whose parts do not belong together.
+
+use std::io::{Cursor, Read};
+
+use bytes::Bytes;
+use quorate::{
+    Builder, Checkpointed, Config, Disk, GroupError, GroupId, Handle, LogId, NodeId, ReplicaSet, StartError,
+    State, backup, start,
+};
+
+use crate::common::{CLUSTER, TempDir, alone, commit, stop, until, within};
+
+/// Accepts any bytes as a command or a state, so that only the backup's own checks can reject them.
+#[derive(Default)]
+struct Text(Vec<u8>);
+
+impl State for Text {
+    type Output = ();
+
+    fn apply(&mut self, _: LogId, command: &Bytes) {
+        self.0.extend_from_slice(command);
+    }
+
+    fn save(&self) -> Vec<u8> {
+        self.0.clone()
+    }
+
+    fn load(&mut self, saved: &[u8]) -> std::io::Result<()> {
+        self.0 = saved.to_vec();
+        Ok(())
+    }
+}
+
+type Node = Handle<Checkpointed<Text>>;
+
+fn open(disk: std::sync::Arc<dyn Disk>) -> std::io::Result<Checkpointed<Text>> {
+    Checkpointed::open(disk, Text::default())
+}
+
+#[derive(Clone)]
+struct Backup {
+    at: LogId,
+    snapshot: Vec<u8>,
+    entries: Vec<(LogId, Option<Bytes>)>,
+}
+
+impl Backup {
+    /// The snapshot contains `first`, and the entries append "b" and "c".
+    async fn of(node: &Node, first: &[u8]) -> Backup {
+        commit(node, first).await.unwrap();
+        let (mut view, mut snapshot) = (within(node.backup()).await.unwrap(), Vec::new());
+        view.read_to_end(&mut snapshot).unwrap();
+        let (at, mut entries) = (view.at(), Vec::new());
+        let mut subscription = node.committed_entries(at.index.next());
+        for command in [b"b", b"c"] {
+            commit(node, command).await.unwrap();
+        }
+        while subscription.next_index() <= node.status().applied {
+            entries.push(within(subscription.recv_sealed()).await.unwrap());
+        }
+        Backup {
+            at,
+            snapshot,
+            entries,
+        }
+    }
+
+    /// All these clusters have the same terms and indexes.
+    async fn of_cluster(cluster: u64, first: &[u8]) -> Backup {
+        let dir = TempDir::new();
+        let config = Config {
+            cluster,
+            ..alone(dir.path())
+        };
+        let node = start(config, open).await.unwrap();
+        until(|| node.0.repair_status().history.id.is_some()).await;
+        let backup = Backup::of(&node.0, first).await;
+        stop(node).await;
+        backup
+    }
+
+    fn restore(&self, dir: &TempDir) -> Result<u64, StartError> {
+        let entries = self.entries.iter().cloned().map(Ok);
+        backup::restore(alone(dir.path()), open, self.at, &self.snapshot[..], entries)
+    }
+
+    #[track_caller]
+    fn assert_rejected(&self, change: impl FnOnce(&mut Backup), why: &str) {
+        let mut backup = self.clone();
+        change(&mut backup);
+        let error = backup.restore(&TempDir::new()).unwrap_err();
+        assert!(error.to_string().contains(why), "{error}");
+    }
+
+    async fn restored_text(&self) -> Vec<u8> {
+        let dir = TempDir::new();
+        self.restore(&dir).unwrap();
+        let node = start(alone(dir.path()), open).await.unwrap();
+        let text = within(node.0.local(|text| text.0.clone())).await.unwrap();
+        stop(node).await;
+        text
+    }
+}
+
+fn flip_last(entry: &mut (LogId, Option<Bytes>)) {
+    let mut bytes = entry.1.take().unwrap().to_vec();
+    *bytes.last_mut().unwrap() ^= 1;
+    entry.1 = Some(bytes.into());
+}
+
+#[tokio::test]
+async fn an_altered_backup_is_rejected() {
+    // The snapshot has several frames.
+    let first = vec![b'a'; 600_000];
+    let good = Backup::of_cluster(CLUSTER, &first).await;
+    assert!(good.restored_text().await == [&first[..], b"bc"].concat());
+    good.assert_rejected(|backup| flip_last(&mut backup.entries[1]), "is corrupt");
+    good.assert_rejected(|backup| backup.snapshot[500_000] ^= 1, "is corrupt");
+    good.assert_rejected(|backup| backup.snapshot.truncate(500_000), "is truncated");
+    good.assert_rejected(|backup| backup.entries[1].0.term.0 += 1, "was stored as");
+    good.assert_rejected(|backup| backup.at.index.0 -= 1, "was stored as");
+    good.assert_rejected(|backup| backup.entries[1].1 = None, "only one of them is sealed");
+    good.assert_rejected(|backup| backup.snapshot.clear(), "only one of them is sealed");
+}
+
+#[tokio::test]
+async fn entries_of_another_cluster_are_rejected_even_if_it_has_the_same_id() {
+    let own = Backup::of_cluster(CLUSTER, b"a").await;
+    for cluster in [CLUSTER + 1, CLUSTER] {
+        let other = Backup::of_cluster(cluster, b"x").await;
+        assert_eq!(other.at, own.at);
+        own.assert_rejected(|backup| backup.entries = other.entries, "belongs to");
+    }
+}
+
+#[tokio::test]
+async fn the_backups_of_groups_are_checked_too() {
+    let (dir, host) = (TempDir::new(), NodeId(1));
+    let builder = Builder::new(host, 7, dir.path()).member(host, "127.0.0.1:0");
+    let (groups, running) = within(builder.start_groups(|_, disk| open(disk))).await.unwrap();
+    let mut backups = Vec::new();
+    for group in [GroupId(1), GroupId(2)] {
+        within(groups.create(group, [host])).await.unwrap();
+        backups.push(Backup::of(&within(groups.wait_for(group)).await.unwrap(), b"a").await);
+    }
+    let own = &backups[0];
+    assert_eq!(own.restored_text().await, b"abc");
+    own.assert_rejected(|backup| backup.entries = backups[1].entries.clone(), "belongs to");
+
+    within(groups.finalize_upgrade()).await.unwrap();
+    let restore =
+        |bytes| within(groups.restore(GroupId(3), ReplicaSet::new([host]), own.at, Cursor::new(bytes)));
+    let mut altered = own.snapshot.clone();
+    *altered.last_mut().unwrap() ^= 1;
+    let result = restore(altered).await;
+    assert!(matches!(result, Err(GroupError::Snapshot(..))), "{result:?}");
+    restore(own.snapshot.clone()).await.unwrap();
+    let restored = within(groups.wait_for(GroupId(3))).await.unwrap();
+    assert_eq!(within(restored.local(|text| text.0.clone())).await.unwrap(), b"a");
+    within(groups.shutdown()).await;
+    within(running).await.unwrap();
+}
+
+#[tokio::test]
+#[expect(deprecated, reason = "this is the procedure of version 0.4.0")]
+async fn a_backup_without_seals_is_still_restored() {
+    let dir = TempDir::new();
+    let node = start(alone(dir.path()), open).await.unwrap();
+    commit(&node.0, b"a").await.unwrap();
+    let (mut view, mut snapshot) = (within(node.0.snapshot()).await.unwrap(), Vec::new());
+    view.read_to_end(&mut snapshot).unwrap();
+    assert_eq!(snapshot, b"a");
+    commit(&node.0, b"b").await.unwrap();
+    let (at, mut entries) = (view.at(), Vec::new());
+    let mut subscription = node.0.committed_entries(at.index.next());
+    while subscription.next_index() <= node.0.status().applied {
+        let entry = within(subscription.recv()).await.unwrap();
+        entries.push((entry.at, entry.command));
+    }
+    drop(subscription);
+    stop(node).await;
+    let backup = Backup {
+        at,
+        snapshot,
+        entries,
+    };
+    assert_eq!(backup.restored_text().await, b"ab");
+}
