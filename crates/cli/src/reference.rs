@@ -208,7 +208,7 @@ const FLAGS_INTRODUCTION: &str = "\
 
 - Write a flag as `--flag=value`, `--flag value` or `-flag value`. A boolean flag takes a value only after `=`.
 - A flag overrides its environment variable. An empty variable counts as unset.
-- With `--config-file`, all other flags and variables are ignored.
+- With `--config-file`, etcd's other flags and variables are [ignored](server.md#configuration-files).
 - An unknown flag is an error. An unknown `ETCD_*` variable causes a warning.
 - Durations use Go's syntax, such as `300ms`, `5s` or `1h30m`, and also accept days: `7d`. Lists are separated by commas.
 

@@ -48,6 +48,17 @@ pub enum FlagError {
         /// The system's answer.
         why: String,
     },
+    /// The configuration file sets nothing. The usual causes are a failed template and a full disk.
+    #[error("the configuration file {0} has no settings; to use the defaults, start without it")]
+    EmptyFile(String),
+    /// The configuration file would turn off a TLS setting.
+    #[error("{what} has no effect beside the configuration file {path}: set it in that file, or remove it")]
+    DroppedByFile {
+        /// Flag or variable.
+        what: String,
+        /// The file.
+        path: String,
+    },
     /// Something in the configuration file is wrong.
     #[error("{path}:{line}: {what}")]
     InFile {

@@ -74,12 +74,6 @@ pub fn read(text: &str) -> FileFlags {
             return found;
         }
     };
-    if entries.is_empty() {
-        // etcd starts with its defaults too, but the usual cause is a template that produced nothing.
-        found
-            .remarks
-            .push("the configuration file is empty; using the default settings".to_owned());
-    }
     for entry in last_of_each(entries, &mut found.remarks) {
         // Go's JSON library does not distinguish capitals either.
         match entry.key.to_ascii_lowercase().as_str() {
@@ -437,12 +431,6 @@ mod tests {
         let text = "peer-transport-security:\n  peer-client-cert-auth: true\n";
         assert_eq!(set(text), []);
         assert!(read(text).remarks[0].ends_with("the correct key is client-cert-auth"));
-    }
-
-    #[test]
-    fn an_empty_file_is_accepted_with_a_warning() {
-        assert_eq!(set("# nothing\n"), []);
-        assert!(read("").remarks[0].contains("is empty"));
     }
 
     #[test]

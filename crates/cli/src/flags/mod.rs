@@ -35,6 +35,17 @@ pub enum Origin {
     File,
 }
 
+impl Origin {
+    /// How the user sets this flag here.
+    fn name_of(self, flag: &str) -> String {
+        match self {
+            Origin::Flag => format!("--{flag}"),
+            Origin::Env => env_name(flag),
+            Origin::File => format!("{flag} (in the configuration file)"),
+        }
+    }
+}
+
 /// The name under which the program runs. It decides some defaults, and what the program prints.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Program {
@@ -106,7 +117,7 @@ impl Values {
         self.set.insert("data-dir", (dir, Origin::Flag));
     }
 
-    /// Whether the values come from a configuration file. Flags and variables do not count then.
+    /// Whether the values come from a configuration file. etcd's flags and variables do not count then.
     pub fn is_from_file(&self) -> bool {
         self.set.values().any(|(_, origin)| *origin == Origin::File)
     }
@@ -147,11 +158,8 @@ impl Values {
 
     /// How the user set this flag: `--name` or `ETCD_NAME`.
     pub fn called(&self, name: &str) -> String {
-        match self.set.get(name) {
-            Some((_, Origin::Env)) => env_name(name),
-            Some((_, Origin::File)) => format!("{name} (in the configuration file)"),
-            _ => format!("--{name}"),
-        }
+        let origin = self.set.get(name).map_or(Origin::Flag, |(_, origin)| *origin);
+        origin.name_of(name)
     }
 }
 

@@ -4,13 +4,13 @@
 use std::collections::BTreeMap;
 
 use super::errors::{FlagError, FlagErrors};
-use super::table::{Flag, Support, TABLE};
+use super::table::{Flag, Section, Support, TABLE};
 use super::value::nearest;
-use super::{Action, Origin, Values, env_name, file, find, renamed, variables, yaml};
+use super::{Action, Origin, Values, file, find, renamed, variables, yaml};
 
 impl Values {
     /// Parses `args` (without the program's and the sub-command's name) and the environment `env`. A flag
-    /// wins over its variable, and a configuration file over all of them.
+    /// wins over its variable, and a configuration file over both.
     pub fn parse(
         args: impl IntoIterator<Item = String>,
         env: impl IntoIterator<Item = (String, String)>,
@@ -117,23 +117,16 @@ impl Values {
         }
     }
 
-    /// As in etcd, flags and variables beside a configuration file do not count.
+    /// Replaces the values of the command line with those of a configuration file, and then adds what still
+    /// applies of the flags and variables.
     fn read_file(&mut self, path: &str, env: &BTreeMap<String, String>, errors: &mut Vec<FlagError>) {
-        let flags = std::mem::take(&mut self.set)
-            .into_keys()
-            .map(|name| format!("--{name}"));
-        let known = variables();
-        let variables = env.keys().filter(|name| known.contains_key(*name)).cloned();
-        let beside = flags.chain(variables);
-        let beside: Vec<String> = beside
-            .filter(|name| name != "--config-file" && name != "ETCD_CONFIG_FILE")
-            .collect();
-        if !beside.is_empty() {
-            let beside = beside.join(", ");
-            self.remarks.push(format!(
-                "ignoring {beside} because the configuration file {path} is used"
-            ));
+        let mut beside = std::mem::take(&mut self.set);
+        for (variable, flag) in variables() {
+            if let Some(value) = env.get(&variable).filter(|value| !value.is_empty()) {
+                beside.entry(flag.name).or_insert((value.clone(), Origin::Env));
+            }
         }
+        beside.remove("config-file");
         let text = match std::fs::read(path).map(|bytes| yaml::decode(&bytes)) {
             Ok(Some(text)) => text,
             failed => {
@@ -146,6 +139,9 @@ impl Values {
             }
         };
         let settings = file::read(&text);
+        if settings.set.is_empty() && settings.errors.is_empty() {
+            return errors.push(FlagError::EmptyFile(path.to_owned()));
+        }
         errors.extend(settings.errors.into_iter().map(|(line, what)| {
             let path = path.to_owned();
             FlagError::InFile { path, line, what }
@@ -155,14 +151,35 @@ impl Values {
         self.set = set
             .map(|(flag, value)| (flag.name, (value, Origin::File)))
             .collect();
+
+        // etcd ignores all of these, and setups rely on that. But a file that was written for etcd cannot have
+        // Quorate's own settings, and one that drops a TLS setting may admit any client.
+        let mut ignored = Vec::new();
+        for (name, (value, origin)) in beside {
+            let flag = find(name).expect("only flags of the table are ever set");
+            let what = origin.name_of(name);
+            if self.is_set(name) {
+                ignored.push(what);
+            } else if flag.is_own() {
+                self.put(flag, value, origin, errors);
+            } else if flag.section == Section::Tls && !flag.kind.same(&value, flag.default) {
+                let path = path.to_owned();
+                errors.push(FlagError::DroppedByFile { what, path });
+            } else {
+                ignored.push(what);
+            }
+        }
+        if !ignored.is_empty() {
+            let ignored = ignored.join(", ");
+            self.remarks.push(format!(
+                "ignoring {ignored} because the configuration file {path} is used"
+            ));
+        }
     }
 
     fn put(&mut self, flag: &'static Flag, value: String, origin: Origin, errors: &mut Vec<FlagError>) {
         if let Err(expected) = flag.kind.check(&value) {
-            let what = match origin {
-                Origin::Env => env_name(flag.name),
-                Origin::Flag | Origin::File => format!("--{}", flag.name),
-            };
+            let what = origin.name_of(flag.name);
             let expected = format!("{expected} ({})", flag.about.trim_end_matches('.'));
             return errors.push(FlagError::BadValue {
                 what,
@@ -356,8 +373,58 @@ mod tests {
         }
     }
 
+    fn parse_with_file(text: &str, args: &[&str], env: &[(&str, &str)]) -> Result<Values, FlagErrors> {
+        let dir = quorate_testkit::TempDir::new();
+        let path = dir.path().join("config.yml");
+        std::fs::write(&path, text).expect("a file");
+        let flag = format!("--config-file={}", path.display());
+        parse(&[args, &[&flag]].concat(), env)
+    }
+
     #[test]
-    fn a_configuration_file_counts_alone() {
+    fn quorates_own_settings_apply_beside_a_file_that_does_not_set_them() {
+        let env = [
+            ("ETCD_BACKUP_KEY_FILE", "key"),
+            ("ETCD_REFUSE_EMPTY_START", "true"),
+            ("ETCD_AUDIT_LOG", "of the variable"),
+            ("ETCD_AUTO_REJOIN", "true"),
+        ];
+        let args = ["--audit-log=of the flag", "--zookeeper-require-auth"];
+        let values = parse_with_file("auto-rejoin: false", &args, &env).unwrap();
+        assert_eq!(values.get("backup-key-file"), "key");
+        assert_eq!(values.called("refuse-empty-start"), "ETCD_REFUSE_EMPTY_START");
+        assert_eq!(values.get("audit-log"), "of the flag");
+        assert!(values.is_true("zookeeper-require-auth") && !values.is_true("auto-rejoin"));
+        assert!(values.remarks[0].starts_with("ignoring ETCD_AUTO_REJOIN because"));
+
+        let wrong = parse_with_file("name: n1", &[], &[("ETCD_AUTO_REJOIN", "maybe")]);
+        assert!(matches!(wrong.unwrap_err().0[..], [FlagError::BadValue { .. }]));
+    }
+
+    #[test]
+    fn a_file_does_not_drop_a_tls_setting() {
+        let env = [("ETCD_CLIENT_CERT_AUTH", "true"), ("ETCD_AUTO_TLS", "false")];
+        let errors = parse_with_file("name: n1", &[], &env).unwrap_err().0;
+        assert!(
+            matches!(&errors[..], [FlagError::DroppedByFile { what, .. }] if what == env[0].0),
+            "{errors:?}"
+        );
+        parse_with_file("client-transport-security: {client-cert-auth: true}", &[], &env).unwrap();
+    }
+
+    #[test]
+    fn a_file_without_settings_is_refused() {
+        for text in ["", "# nothing\n", "{}", "name:\ndata-dir: ''\n"] {
+            let errors = parse_with_file(text, &[], &[]).unwrap_err().0;
+            assert!(
+                matches!(errors[..], [FlagError::EmptyFile(_)]),
+                "{text}: {errors:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_configuration_file_replaces_etcds_flags_and_variables() {
         let path = std::env::temp_dir().join(format!("quorate-flags-{}.yml", std::process::id()));
         let file = path.to_str().expect("a path in text");
         std::fs::write(&path, "name: n1\nenable-pprof: true\n").expect("a file");
@@ -378,10 +445,10 @@ mod tests {
                 (values.get("name"), values.get("data-dir")),
                 ("n1", "quorate.data")
             );
+            let ignored = &values.remarks[0];
             assert!(
-                values.remarks[0].contains("--name, ETCD_DATA_DIR"),
-                "{:?}",
-                values.remarks
+                ignored.contains("--name") && ignored.contains("ETCD_DATA_DIR"),
+                "{ignored}"
             );
             assert!(values.remarks[1].starts_with("enable-pprof (in the configuration file) has no effect"));
         }

@@ -110,7 +110,20 @@ const OWN_DEFAULTS: [&str; 6] = [
     "log-format",
 ];
 
+/// The flags of etcd, one per line: name, type and default.
+const OF_ETCD: &str = concat!(
+    include_str!("etcd-3.6-flags.tsv"),
+    include_str!("etcd-former-flags.tsv")
+);
+
 impl Flag {
+    /// Whether no release of etcd has this flag.
+    pub fn is_own(&self) -> bool {
+        !OF_ETCD
+            .lines()
+            .any(|line| line.split('\t').next() == Some(self.name))
+    }
+
     /// Whether leaving the flag out is the same as setting it to [`default`](Flag::default).
     pub fn has_fixed_default(&self) -> bool {
         !OWN_DEFAULTS.contains(&self.name)
@@ -174,7 +187,7 @@ const fn default_only(name: &'static str, kind: Kind, default: &'static str, abo
 pub const TABLE: &[Flag] = &[
     as_etcd(Section::Member, "name", Text, "default", "Name of this member, as in --initial-cluster."),
     as_etcd(Section::Member, "data-dir", Text, "quorate.data", "Data directory. If the program is started as etcd, the default is NAME.etcd."),
-    as_etcd(Section::Member, "config-file", Text, "", "YAML configuration file in etcd's format. If set, all other flags and environment variables are ignored."),
+    as_etcd(Section::Member, "config-file", Text, "", "YAML configuration file in etcd's format. If set, etcd's other flags and environment variables are ignored. Those that only Quorate has apply unless the file sets them."),
     as_etcd(Section::Member, "exit-with-parent", Bool, "false", "Shut down, as on SIGTERM, when standard input is closed. Intended for programs that start servers."),
     as_etcd(Section::Member, "version", Bool, "false", "Print the version and exit."),
     as_etcd(Section::Network, "listen-client-urls", List, "http://localhost:2379", "URLs to listen on for clients. Each serves gRPC, the JSON gateway, health checks and metrics."),
@@ -387,12 +400,8 @@ mod tests {
 
     #[test]
     fn the_table_agrees_with_etcd_in_names_types_and_defaults() {
-        let listed = concat!(
-            include_str!("etcd-3.6-flags.tsv"),
-            include_str!("etcd-former-flags.tsv")
-        );
         let mut names = Vec::new();
-        for line in listed.lines().filter(|line| !line.starts_with('#')) {
+        for line in OF_ETCD.lines().filter(|line| !line.starts_with('#')) {
             let [name, kind, default] = line.split('\t').collect::<Vec<_>>()[..] else {
                 panic!("three columns: {line:?}");
             };
