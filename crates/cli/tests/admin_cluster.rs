@@ -178,6 +178,7 @@ async fn bundle(
 async fn a_backup_is_listed_and_its_failure_is_reported() {
     let dir = fresh_dir("doctor-backup");
     let archive = dir.path().join("archive");
+    fs::create_dir(&archive).unwrap();
     let server = single(
         "doctor-backup-member",
         &[&format!("--backup-to={}", archive.display())],
@@ -244,6 +245,8 @@ async fn only_root_sees_reports_and_a_bundle_has_no_secrets() {
     let certs = Certs::create(dir.path());
     let (mut server, _) = certs.server(dir.path());
     server.add_flag("--backup-to=s3://bucket/path");
+    // The store cannot be reached.
+    server.add_flag("--refuse-empty-start=false");
     server.add_flag("--bcrypt-cost=4");
     let mut command = serve_command(server.flags());
     for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("AWS_")) {

@@ -172,10 +172,7 @@ async fn a_member_that_has_lost_its_volume_reports_it_or_refuses_to_start() {
     let dir = fresh_dir("backup-lost-volume");
     let archive = dir.0.join("archive").display().to_string();
     fs::create_dir(&archive).unwrap();
-    let mut server = Server::single(
-        &dir.0,
-        &[&format!("--backup-to={archive}"), "--refuse-empty-start"],
-    );
+    let mut server = Server::single(&dir.0, &[&format!("--backup-to={archive}")]);
     let data_dir = server.data_dir.display().to_string();
     server.start();
     wait_for_backup(&server).await;
@@ -224,6 +221,7 @@ async fn a_second_lost_volume_does_not_hide_the_first_timeline() {
     let dir = fresh_dir("backup-lost-twice");
     let archive = dir.0.join("archive");
     let mut server = Server::single(&dir.0, &[&format!("--backup-to={}", archive.display())]);
+    server.add_flag("--refuse-empty-start=false");
     let mut timelines: Vec<String> = Vec::new();
     for _ in 0..2 {
         server.start();
@@ -243,8 +241,9 @@ async fn a_timeline_without_a_manifest_may_be_the_lost_one() {
     let dir = fresh_dir("backup-no-manifest");
     let archive = copy_archive(&dir.0);
     let mut server = Server::single(&dir.0, &[&format!("--backup-to={archive}")]);
-    let refusing = [server.flags(), &["--refuse-empty-start".into()]].concat();
+    let refusing = server.flags().to_vec();
     refuses(&refusing, 1, &["refusing to start empty", TIMELINE]).await;
+    server.add_flag("--refuse-empty-start=false");
     server.explain("abandoned-backup");
     server.start();
     wait_for_backup(&server).await;
@@ -283,7 +282,6 @@ async fn an_upgrade_shows_whose_timeline_of_format_1_it_is() {
     )
     .unwrap();
 
-    server.add_flag("--refuse-empty-start");
     refuses(server.flags(), 1, &[&history]).await;
     server.add_flag("--initial-cluster-token=another");
     server.start_and_serve().await;
@@ -292,14 +290,37 @@ async fn an_upgrade_shows_whose_timeline_of_format_1_it_is() {
 #[tokio::test]
 async fn a_missing_backup_directory_may_be_a_share_that_is_not_mounted() {
     let dir = fresh_dir("backup-not-mounted");
-    let archive = dir.0.join("archive");
+    let share = dir.0.join("share");
+    let archive = share.join("archive");
     let mut server = Server::single(&dir.0, &[&format!("--backup-to={}", archive.display())]);
-    let refusing = [server.flags(), &["--refuse-empty-start".into()]].concat();
-    refuses(&refusing, 1, &["does not exist", "mount", "create the directory"]).await;
+    let refusal = ["does not exist", "mount", "create the directory"];
+    std::os::unix::fs::symlink("absent", &share).unwrap();
+    refuses(server.flags(), 1, &refusal).await;
+    fs::remove_file(&share).unwrap();
+    refuses(server.flags(), 1, &refusal).await;
+    fs::create_dir(&share).unwrap();
+    refuses(server.flags(), 1, &refusal).await;
+
+    // A directory that is in use is no mount point, unless the operator asks for certainty.
+    fs::write(share.join("other"), "").unwrap();
+    let strict = [server.flags(), &["--refuse-empty-start".into()]].concat();
+    refuses(&strict, 1, &refusal).await;
     assert!(!archive.exists());
     server.start();
     wait_for_backup(&server).await;
     says(&server.log_text(), &["created the backup directory"]);
+}
+
+#[tokio::test]
+async fn a_first_start_in_an_empty_directory_creates_the_backup_beside_its_data() {
+    let dir = fresh_dir("backup-first-start");
+    let home = dir.0.join("home");
+    fs::create_dir(&home).unwrap();
+    let mut server = Server::single(&dir.0, &["--data-dir=data", "--backup-to=archive"]);
+    let mut command = serve_command(server.flags());
+    command.current_dir(home);
+    server.start_by(command);
+    wait_for_backup(&server).await;
 }
 
 #[cfg(target_os = "linux")]
@@ -317,7 +338,7 @@ async fn a_first_start_creates_the_backup_directory_on_a_mounted_volume() {
 #[tokio::test]
 async fn an_unusable_backup_stops_only_a_member_without_data() {
     let dir = fresh_dir("backup-unusable");
-    let mut server = Server::single(&dir.0, &["--refuse-empty-start"]);
+    let mut server = Server::single(&dir.0, &[]);
     server.start_and_serve().await;
     server.kill();
     fs::write(dir.0.join("file"), "").unwrap();
@@ -333,7 +354,7 @@ async fn an_unusable_backup_stops_only_a_member_without_data() {
 
 #[tokio::test]
 async fn a_late_initial_member_starts_and_one_with_another_directory_reports_it() {
-    let mut cluster = Cluster::new("backup-late-member", 3, &["--refuse-empty-start"]);
+    let mut cluster = Cluster::new("backup-late-member", 3, &[]);
     let location = |name| format!("--backup-to={}", cluster.dir.path().join(name).display());
     let (shared, own) = (location("shared"), location("own"));
     for server in &mut cluster.servers {

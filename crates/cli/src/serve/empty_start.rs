@@ -3,6 +3,7 @@
 //! as well.
 
 use std::fs;
+use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::Arc;
@@ -60,7 +61,9 @@ pub(super) async fn check(
         return Ok(());
     };
     let url = values.get("backup-to");
-    let refusal = match timelines(&backup.place, settings.cluster_id).await {
+    let (data_dir, is_strict) = (settings.data_dir.clone(), values.is_set("refuse-empty-start"));
+    let is_new = move |path: &Path| is_new(path, &data_dir, is_strict);
+    let refusal = match timelines(&backup.place, settings.cluster_id, is_new).await {
         Ok(timelines) if timelines.is_empty() => return Ok(()),
         Ok(timelines) => Refusal::Saved {
             dir: values.get("data-dir").to_owned(),
@@ -111,10 +114,14 @@ fn own_addresses(settings: &Settings) -> Vec<String> {
     own.map(peer_addresses).unwrap_or_default()
 }
 
-async fn timelines(place: &Place, cluster: u64) -> Result<Vec<u64>, Refusal> {
+async fn timelines(
+    place: &Place,
+    cluster: u64,
+    is_new: impl FnOnce(&Path) -> io::Result<bool> + Send + 'static,
+) -> Result<Vec<u64>, Refusal> {
     let place = place.clone();
     let search = async {
-        let opened = tokio::task::spawn_blocking(move || open(&place)).await;
+        let opened = tokio::task::spawn_blocking(move || open(&place, is_new)).await;
         match opened.map_err(unchecked)?? {
             Some(archive) => timelines_of_cluster(&archive, cluster).await.map_err(unchecked),
             None => Ok(Vec::new()),
@@ -124,11 +131,10 @@ async fn timelines(place: &Place, cluster: u64) -> Result<Vec<u64>, Refusal> {
 }
 
 /// `None` if the archive has yet to be created.
-fn open(place: &Place) -> Result<Option<Archive>, Refusal> {
+fn open(place: &Place, is_new: impl FnOnce(&Path) -> io::Result<bool>) -> Result<Option<Archive>, Refusal> {
     match place.directory() {
         Some(path) if !path.try_exists().map_err(unchecked)? => {
-            // A first installation on a new volume, where a container has no shell to create the directory.
-            if !path.is_symlink() && path.parent().is_some_and(is_mount_point) {
+            if is_new(path).map_err(unchecked)? {
                 return Ok(None);
             }
             Err(Refusal::NoDirectory(
@@ -137,6 +143,27 @@ fn open(place: &Place) -> Result<Option<Archive>, Refusal> {
         }
         _ => place.open_existing().map(Some).map_err(unchecked),
     }
+}
+
+/// Whether a missing directory is a new location, rather than one on a share that is not mounted. An unused mount
+/// point is an empty directory. It may have stray files, so an operator who `is_strict` accepts only a mounted volume.
+fn is_new(path: &Path, data_dir: &Path, is_strict: bool) -> io::Result<bool> {
+    let path = std::path::absolute(path)?;
+    let nearest = path.ancestors().find(|it| it.symlink_metadata().is_ok());
+    // A dangling link leads to a share that is absent.
+    let Some(nearest) = nearest.filter(|it| it.is_dir()) else {
+        return Ok(false);
+    };
+    // A first installation on a new volume, where a container has no shell to create the directory.
+    if is_mount_point(nearest) {
+        return Ok(!is_strict || path.parent() == Some(nearest));
+    }
+    // A host that has been rebuilt may lack the mount point too.
+    if path.parent() != Some(nearest) || nearest.parent().is_none() {
+        return Ok(false);
+    }
+    let will_have_data = std::path::absolute(data_dir)?.starts_with(nearest);
+    Ok(!is_strict && (will_have_data || fs::read_dir(nearest)?.next().is_some()))
 }
 
 /// False for the root, and for a bind mount within one file system.

@@ -10,6 +10,7 @@ use crate::common::{ends, fresh_dir, quorate, quorate_ok, says, wait_for};
 async fn a_backup_has_the_history_and_the_keys_that_were_compacted() {
     let dir = fresh_dir("revert-archive");
     let archive = dir.path().join("archive").display().to_string();
+    std::fs::create_dir(&archive).unwrap();
     let server = single("revert-backup", &[&format!("--backup-to={archive}")]).await;
     let verify = |at: i64| {
         quorate(
