@@ -219,14 +219,7 @@ async fn a_backup_is_listed_and_its_failure_is_reported() {
     });
     assert_eq!(broken["gaps"], json!([gap]));
 
-    // The writer may create the directory again before the file takes its place.
-    let mut attempt = 0;
-    wait_for("a file in place of the archive", async || {
-        attempt += 1;
-        fs::rename(&archive, dir.path().join(format!("moved-{attempt}"))).ok()?;
-        fs::write(&archive, "").ok()
-    })
-    .await;
+    fs::rename(&archive, dir.path().join("moved")).unwrap();
     quorate_ok(&["put", "k", "w", "--endpoints", &server.url()]);
     let output = until_says(&server, "status", &["up to revision 2,", "FAILING"]).await;
     ends(&output, 0, &[]);

@@ -5,7 +5,8 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::common::{
-    Cluster, Server, ends, fresh_dir, http_get, quorate, quorate_ok, refuses, run_to_end, says, wait_for,
+    Cluster, Server, ends, fresh_dir, http_get, quorate, quorate_ok, quorate_until_ok, refuses, run_to_end,
+    says, serve_command, wait_for,
 };
 
 const TIMELINE: &str = "afbd1738f5c83899";
@@ -392,4 +393,94 @@ async fn a_late_initial_member_starts_and_one_with_another_directory_reports_it(
     })
     .await;
     wait_for_finding(late, "warning", "n3 could not use the backup").await;
+}
+
+/// Writes a key, and waits until the archive has it.
+async fn save(server: &Server, archive: &Path) {
+    let put = quorate_until_ok(&["put", "k", "v", "-o", "json", "--endpoints", &server.url()]).await;
+    let put: serde_json::Value = serde_json::from_str(&put).unwrap();
+    let revision = put["header"]["revision"].as_str().unwrap();
+    let verify = [
+        "backup",
+        "verify",
+        "--from",
+        archive.to_str().unwrap(),
+        "--at",
+        revision,
+    ];
+    wait_for("the write in the archive", async || {
+        quorate(&verify, None).status.success().then_some(())
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_vanished_archive_is_an_error_until_it_returns_or_is_given_up() {
+    // The location is a directory on the share, or the mount point itself.
+    for (location, restarts) in [("share/quorate", true), ("share", true), ("share/quorate", false)] {
+        let dir = fresh_dir("backup-vanished");
+        let [share, unmounted, archive] = ["share", "unmounted", location].map(|name| dir.0.join(name));
+        fs::create_dir_all(&archive).unwrap();
+        let mut server = Server::single(&dir.0, &[&format!("--backup-to={}", archive.display())]);
+        // A running member may find single objects missing first.
+        server.explain("damaged-backup");
+        server.start_and_serve().await;
+        save(&server, &archive).await;
+        let timelines = folders(&archive);
+        let unmount = async |server: &mut Server| {
+            if restarts {
+                server.kill();
+            }
+            fs::rename(&share, &unmounted).unwrap();
+            fs::create_dir(&share).unwrap();
+            if restarts {
+                server.start_and_serve().await;
+            }
+            quorate_until_ok(&["put", "k", "unsaved", "--endpoints", &server.url()]).await;
+            wait_for_finding(server, "warning", "has vanished").await;
+            assert_eq!(folders(&share), [""; 0]);
+        };
+
+        unmount(&mut server).await;
+        fs::rename(&unmounted, &share).unwrap();
+        save(&server, &archive).await;
+        assert_eq!(folders(&archive), timelines);
+
+        unmount(&mut server).await;
+        let record = server.data_dir.join("backup-location");
+        says(&server.log_text(), &[&format!("delete {}", record.display())]);
+        fs::remove_file(record).unwrap();
+        save(&server, &archive).await;
+    }
+}
+
+#[tokio::test]
+async fn a_follower_remembers_the_archive_but_another_location_is_new() {
+    let mut cluster = Cluster::new("backup-vanished-follower", 3, &[]);
+    let [archive, other] = ["archive", "other"].map(|name| cluster.dir.path().join(name));
+    let start = |cluster: &mut Cluster, location: &Path| {
+        for server in &mut cluster.servers {
+            server.add_flag(&format!("--backup-to={}", location.display()));
+            server.start();
+        }
+    };
+    start(&mut cluster, &archive);
+    let has_record = |server: &Server| server.data_dir.join("backup-location").exists();
+    wait_for("the records", async || {
+        cluster.servers.iter().all(has_record).then_some(())
+    })
+    .await;
+    cluster.servers.iter_mut().for_each(Server::kill);
+    fs::remove_dir_all(&archive).unwrap();
+
+    start(&mut cluster, &archive);
+    let reports = |server: &Server| server.log_text().contains("has vanished");
+    wait_for("the errors", async || {
+        cluster.servers.iter().all(reports).then_some(())
+    })
+    .await;
+    assert!(!archive.exists());
+    cluster.servers.iter_mut().for_each(Server::kill);
+    start(&mut cluster, &other);
+    save(&cluster.servers[0], &other).await;
 }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::key_record::KeyRecord;
 use super::member::{Failures, Leader, PAUSE};
-use super::objects::{Archive, ArchiveError, Objects, Place};
+use super::objects::{Archive, ArchiveError, LocationRecord, Objects, Place};
 use super::peer_keys::PeerKeys;
 use super::peers::PeerLogs;
 use super::state::{BackupState, MAX_RETAINED_BYTES, SLOW, now};
@@ -85,6 +85,7 @@ async fn keep(handle: Arc<Unchecked>, options: BackupOptions, state: Arc<BackupS
     let (mut ended, cancel) = oneshot::channel::<()>();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let keeper = Keeper {
+        record: LocationRecord::new(handle.data_dir(), &options.place),
         handle,
         options,
         state: state.clone(),
@@ -118,6 +119,7 @@ struct Keeper {
     state: Arc<BackupState>,
     log: LogReader,
     peer_keys: PeerKeys,
+    record: LocationRecord,
 }
 
 /// Counts a panic as a failed attempt.
@@ -174,9 +176,9 @@ impl Keeper {
     }
 
     async fn open(&self) -> Result<Archive, ArchiveError> {
-        let place = self.options.place.clone();
+        let (place, record) = (self.options.place.clone(), self.record.clone());
         // A directory on another machine may take its time.
-        let archive = tokio::task::spawn_blocking(move || place.open());
+        let archive = tokio::task::spawn_blocking(move || place.open_recorded(record));
         archive.await.map_err(std::io::Error::other)?
     }
 
@@ -215,6 +217,7 @@ impl Keeper {
                     if let Some(position) = position {
                         let abandoned = check_destination(&Objects(archive), position).await?;
                         self.state.set_abandoned(abandoned);
+                        self.record.save().map_err(Error::io)?;
                     }
                     Ok(())
                 };
@@ -276,6 +279,7 @@ impl Keeper {
             peers: PeerLogs::default(),
             peer_keys: &self.peer_keys,
             archive: &archive,
+            record: &self.record,
             failures,
             uploads,
         };

@@ -14,7 +14,7 @@ use quorate_replica::Unchecked;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::mpsc;
 
-use super::objects::Archive;
+use super::objects::{Archive, LocationRecord};
 use super::peer_keys::PeerKeys;
 use super::peers::PeerLogs;
 use super::state::{BackupState, now};
@@ -82,6 +82,7 @@ pub(super) struct Leader<'a> {
     pub peers: PeerLogs,
     pub peer_keys: &'a PeerKeys,
     pub archive: &'a Archive,
+    pub record: &'a LocationRecord,
     pub failures: &'a Failures,
     /// Held by uploads until they are complete or aborted.
     pub uploads: mpsc::Sender<()>,
@@ -153,7 +154,12 @@ impl Member for Leader<'_> {
 
     fn report(&self, report: Report) {
         match report {
-            Report::Position(position) => self.state.set_position(position),
+            Report::Position(position) => {
+                self.state.set_position(position);
+                if let Err(error) = self.record.save() {
+                    self.failures.add(self.state, &error);
+                }
+            }
             Report::Complete(time) => {
                 let revision = self.state.saving_revision.load(Relaxed);
                 self.state.saved_revision.store(revision, Relaxed);

@@ -1,5 +1,7 @@
 //! Where an archive is kept: a directory or an object store, behind one interface.
 
+mod record;
+
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt;
@@ -23,6 +25,7 @@ use super::encrypted::Encryption;
 use super::partial;
 use super::status::redact;
 use crate::encryption::Keys;
+pub(super) use record::LocationRecord;
 
 /// Why an archive cannot be used.
 #[derive(Debug, Error)]
@@ -47,6 +50,26 @@ pub enum ArchiveError {
     /// What was asked for is not there.
     #[error("{0}")]
     Absent(String),
+    /// The location has no timeline, although this member has seen the cluster's there.
+    #[error(
+        "the archive at {location} has vanished. If it is on a share, mount that. To begin a new backup, use \
+         another --backup-to, or delete {}",
+        record.display()
+    )]
+    Vanished {
+        /// The location, without credentials.
+        location: String,
+        /// The member's record of it.
+        record: PathBuf,
+    },
+    /// That record cannot be read or written.
+    #[error("cannot access {}: {source}", path.display())]
+    Record {
+        /// Its file.
+        path: PathBuf,
+        /// The system's answer.
+        source: io::Error,
+    },
 }
 
 impl ArchiveError {
@@ -168,6 +191,18 @@ impl Place {
         }
         self.open_existing()
     }
+
+    /// Like [`open`](Place::open), for a member. No archive is begun in place of the one in its record.
+    pub(super) fn open_recorded(&self, record: LocationRecord) -> Result<Archive, ArchiveError> {
+        if self.directory().is_some_and(|path| !path.exists()) {
+            record.check_empty()?;
+        }
+        let record = Some(record);
+        Ok(Archive {
+            record,
+            ..self.open()?
+        })
+    }
 }
 
 /// A directory or a part of an object store.
@@ -182,6 +217,8 @@ pub struct Archive {
     directory: Option<PathBuf>,
     single_deletes: Option<Arc<SingleDeletes>>,
     pub(super) encryption: Option<Encryption>,
+    /// Set for a member's own backup.
+    record: Option<LocationRecord>,
 }
 
 /// The fallback for S3 stores without `DeleteObjects`. They refuse it with various errors, so any error counts.
@@ -202,6 +239,10 @@ fn directory(url: &str) -> Option<&str> {
 fn as_given(path: &str) -> Path {
     let part = |part| PathPart::parse(part).unwrap_or_else(|_| PathPart::from(part));
     path.split('/').map(part).collect()
+}
+
+fn is_timeline(name: &str) -> bool {
+    name.len() == 16 && u64::from_str_radix(name, 16).is_ok()
 }
 
 fn wrong(url: &str, why: impl ToString) -> ArchiveError {
@@ -235,6 +276,7 @@ impl Archive {
             directory: Some(path.into()),
             single_deletes: None,
             encryption: None,
+            record: None,
         })
     }
 
@@ -267,6 +309,7 @@ impl Archive {
             prefix,
             directory: None,
             encryption: None,
+            record: None,
             single_deletes: Some(Arc::new(SingleDeletes {
                 store: bucket.single_deletes,
                 is_needed: AtomicBool::new(false),
@@ -292,7 +335,6 @@ impl Archive {
 
     /// A policy may cover only one spelling of the prefix, so one that is denied has none.
     async fn has_timelines(&self, prefix: &Path) -> object_store::Result<bool> {
-        let is_timeline = |name: &str| name.len() == 16 && u64::from_str_radix(name, 16).is_ok();
         match self.store.list_with_delimiter(Some(prefix)).await {
             Ok(found) => Ok(found
                 .common_prefixes
@@ -320,6 +362,19 @@ impl Archive {
             .collect())
     }
 
+    /// The folders at the root. A writer lists them before it begins or continues a timeline, so it writes nothing
+    /// while the archive has vanished.
+    async fn folders(&self) -> Result<Vec<String>, ArchiveError> {
+        let found = self.store.list_with_delimiter(Some(self.prefix().await?)).await?;
+        let folders = || found.common_prefixes.iter().filter_map(Path::filename);
+        if let Some(record) = &self.record
+            && !folders().any(is_timeline)
+        {
+            record.check_empty()?;
+        }
+        Ok(folders().map(str::to_owned).collect())
+    }
+
     /// Writes an object. A file is for its owner alone, and so are the folders made for it: the library
     /// leaves both to the umask.
     pub(super) async fn write(
@@ -330,6 +385,10 @@ impl Archive {
         let Some(directory) = &self.directory else {
             return write.await;
         };
+        // The share may have been unmounted during this round. A new folder would then pass for the archive.
+        if self.record.is_some() {
+            self.folders().await?;
+        }
         let file = directory.join(path);
         let folder = file.parent().expect("each object has a folder").to_owned();
         let called = folder.display().to_string();
@@ -354,14 +413,7 @@ pub(super) struct Objects<'a>(pub &'a Archive);
 
 impl Store for Objects<'_> {
     async fn folders(&self) -> Result<Vec<String>, Error> {
-        let prefix = self.0.prefix().await.map_err(failed)?;
-        let found = self.0.store.list_with_delimiter(Some(prefix)).await;
-        let folders = found.map_err(failed)?.common_prefixes;
-        Ok(folders
-            .iter()
-            .filter_map(Path::filename)
-            .map(str::to_owned)
-            .collect())
+        self.0.folders().await.map_err(failed)
     }
 
     async fn list(&self, folder: &str) -> Result<Vec<Object>, Error> {

@@ -178,6 +178,8 @@ async fn a_single_member_remembers_encryption_without_its_key_and_its_archive() 
     for holder in ["this member", "the cluster"] {
         it.server.kill();
         fs::remove_dir_all(&it.archive).unwrap();
+        // The operator has given up the archive.
+        fs::write(it.server.data_dir.join("backup-location"), "").unwrap();
         it.restart("").await;
         it.put();
         let refusal = format!("{REFUSAL}, because {holder} has recorded");

@@ -98,6 +98,8 @@ fn roles(name: &str) -> &'static [Role] {
         "events.new" | "repair-history.new" | "journal" | "journal.old" => &[Server],
         "backup-encrypted" => &[Server, OutlivesId, Restored],
         "backup-encrypted.new" => &[Server, Restored],
+        "backup-location" => &[Server, OutlivesId],
+        "backup-location.new" => &[Server],
         "fixtures" => &[Early],
 
         // Displaced data.

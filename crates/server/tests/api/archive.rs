@@ -274,7 +274,7 @@ async fn another_member_goes_on_where_the_leader_has_ended() {
 }
 
 #[tokio::test]
-async fn changes_that_went_elsewhere_while_nothing_was_mounted_are_saved_again() {
+async fn changes_made_while_nothing_was_mounted_are_saved_later() {
     let scratch = Scratch::new();
     let (dir, away) = (scratch.0.join("backups"), scratch.0.join("away"));
     let one = One::start_with(archived(&dir)).await;
@@ -284,8 +284,9 @@ async fn changes_that_went_elsewhere_while_nothing_was_mounted_are_saved_again()
     };
     put_and_save("before").await;
     fs::rename(&dir, &away).expect("unmounted");
-    put_and_save("meanwhile").await;
-    // The member may write in between.
+    one.kv().put(put("meanwhile", "meanwhile")).await.expect("a put");
+    fails_again(one.address, failures(one.address).await).await;
+    // A write that was under way may have created the directory again.
     while fs::rename(&away, &dir).is_err() {
         let _ = fs::remove_dir_all(&dir);
     }
