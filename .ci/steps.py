@@ -172,7 +172,7 @@ TESTS = [
         ': >target/ci/marks\nQUORATE_MARKS="$PWD"/target/ci/marks cargo test --locked --workspace --no-fail-fast',
         Lane.EXCLUSIVE,
         "build/tests",
-        optional="mkfs.btrfs",
+        optional="mkfs.btrfs etcd",
     ),
     # The archive has its own thread, so its slow tests are not repeated.
     Step(

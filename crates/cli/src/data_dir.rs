@@ -4,6 +4,7 @@
 mod convert;
 mod default;
 mod foreign;
+mod guard;
 mod layout;
 mod nest;
 mod owner;
@@ -28,6 +29,7 @@ use crate::settings::Settings;
 
 pub use default::{Elsewhere, find_elsewhere};
 pub use foreign::{check_volume, has_remains, is_volume_checked};
+pub use guard::{guard_against_etcd, try_guard_against_etcd};
 pub use layout::Layout;
 pub use owner::reconcile;
 pub use permissions::restrict_permissions;
@@ -45,6 +47,12 @@ pub enum DataDirError {
     Node(#[from] StartError),
     #[error("the data directory {} is in use by another process", .0.display())]
     InUse(PathBuf),
+    #[error(
+        "the data in {} is complete, but the entry that keeps etcd from starting empty there cannot be created: \
+         {source}. The server tries again at each start",
+        dir.display()
+    )]
+    Unguarded { dir: PathBuf, source: io::Error },
     #[error("{} is a symbolic link", .0.display())]
     Link(PathBuf),
     #[error(
@@ -56,7 +64,7 @@ pub enum DataDirError {
     FlatAndMember { dir: PathBuf },
     #[error(
         "the data directory contains the data of two members, {} and {} (for example because member/ \
-         was copied or moved onto an existing one); move the unwanted one away, or replace member/ \
+         was copied or moved onto an existing one, or etcd was started here); move the unwanted one away, or replace member/ \
          as a whole",
         data.display(),
         other.display()
@@ -180,6 +188,7 @@ pub fn prepare(mut layout: Layout, values: &Values, settings: &Settings) -> Resu
     if matches!(layout, Layout::Empty | Layout::Etcd) {
         return foreign::node_dir(layout, values, settings);
     }
+    try_guard_against_etcd(dir);
     layout.node_dir(dir, values.program)
 }
 

@@ -344,6 +344,8 @@ impl Hooks for Process<'_> {
     }
 
     async fn serving(&mut self, node: Handle<KvMachine>) -> Infallible {
+        // A new member has had no data until now.
+        data_dir::try_guard_against_etcd(Path::new(self.values.get("data-dir")));
         warn_if_alone(&self.settings, &node.status().membership);
         let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
         notify::when_ready(caught_up(&node), patience, notify::tell).await

@@ -78,7 +78,7 @@ async fn every_loss_names_each_remedy_once() {
             ["--auto-rejoin", "quorate member replace", "quorate salvage"].map(|it| last.matches(it).count());
         assert_eq!((code, counts), (Some(1), [1; 3]), "{case:?}: {last}");
         assert_eq!(
-            data.join("member").exists(),
+            data.join("member").is_dir(),
             !place.is_empty(),
             "{case:?}: the layout has changed"
         );

@@ -134,7 +134,7 @@ async fn a_flat_directory_is_moved_into_member_whole() {
     let before = names(&server.data_dir);
     let second = etcd(dir.path(), server.flags()).output().expect("it ends");
     ends(&second, 1, &["in use"]);
-    assert!(!server.data_dir.join("member").exists());
+    assert!(!server.data_dir.join("member").is_dir());
     server.kill();
 
     // A start that fails leaves the directory as an earlier release can use it.
@@ -153,7 +153,7 @@ async fn a_flat_directory_is_moved_into_member_whole() {
             code,
             &[said],
         );
-        assert!(!server.data_dir.join("member").exists(), "{flag}");
+        assert!(!server.data_dir.join("member").is_dir(), "{flag}");
     }
 
     fs::write(server.data_dir.join("peers.pem"), "of an operator").expect("a file");
@@ -197,6 +197,7 @@ async fn a_restore_beside_other_data_is_never_ignored() {
     server.start_and_serve().await;
     put(&server, "old").await;
     server.kill();
+    fs::remove_file(&member).expect("the guard against etcd");
     copy(&fixture("single/member"), &member);
     refuses(server.flags(), 1, &["two members", "move member/ away"]).await;
     refused_as_etcd(&mut server, &["two members", "move member/ away"]).await;
@@ -281,6 +282,72 @@ async fn a_directory_on_which_etcd_has_run_is_not_converted() {
     copy(&fixture("used"), &server.data_dir);
     refused_as_etcd(&mut server, &["quorate import --from-etcd"]).await;
     assert_eq!(names(&server.data_dir.join("member")), ["snap", "wal"]);
+}
+
+/// Checks that the machine's etcd does not serve from a copy of this directory.
+async fn assert_etcd_fails(data_dir: &Path) {
+    let dir = fresh_dir("real-etcd");
+    let (data, log) = (dir.path().join("data"), dir.path().join("log"));
+    copy(data_dir, &data);
+    let [client, peer] = [free_port(), free_port()].map(|port| format!("http://127.0.0.1:{port}"));
+    let mut command = common::without_settings(Command::new("etcd"));
+    command
+        .args(["--data-dir", text(&data)])
+        .args([
+            "--listen-client-urls",
+            &client,
+            "--advertise-client-urls",
+            &client,
+        ])
+        .args([
+            "--listen-peer-urls",
+            &peer,
+            "--initial-advertise-peer-urls",
+            &peer,
+        ])
+        .arg(format!("--initial-cluster=default={peer}"))
+        .stderr(fs::File::create(&log).expect("a log"));
+    let Ok(mut etcd) = command.spawn().map(common::Process) else {
+        return common::skip("etcd is not installed");
+    };
+    let said = || fs::read_to_string(&log).expect("a log");
+    let status = wait_for("the end of etcd", async || {
+        assert!(!said().contains("ready to serve"), "{}", said());
+        etcd.0.try_wait().expect("its status")
+    })
+    .await;
+    assert!(!status.success());
+    says(&said(), &[text(&data.join("member"))]);
+}
+
+#[tokio::test]
+async fn etcd_fails_on_new_earlier_and_restored_directories_of_both_layouts() {
+    for (tool, guard) in [("quorate", "member"), ("etcdutl", "member/.touch")] {
+        let dir = fresh_dir("guarded");
+        let mut server = Server::single(dir.path(), &[]);
+        let (file, restored) = (dir.path().join("backup.db"), dir.path().join("restored"));
+        let guard = server.data_dir.join(guard);
+        for _ in ["new", "of an earlier release"] {
+            if tool == "quorate" {
+                server.start_and_serve().await;
+            } else {
+                serve_as_etcd(&mut server).await;
+            }
+            put(&server, "kept").await;
+            quorate_ok(&["snapshot", "save", text(&file), "--endpoints", &server.url()]);
+            server.kill();
+            assert_etcd_fails(&server.data_dir).await;
+            fs::remove_dir(&guard)
+                .or_else(|_| fs::remove_file(&guard))
+                .expect("the guard");
+        }
+
+        symlink(QUORATE, dir.path().join(tool)).expect("a link");
+        let mut restore = common::without_settings(Command::new(dir.path().join(tool)));
+        restore.args(["snapshot", "restore", text(&file), "--data-dir", text(&restored)]);
+        ends(&restore.output().expect("it ends"), 0, &[]);
+        assert_etcd_fails(&restored).await;
+    }
 }
 
 #[tokio::test]

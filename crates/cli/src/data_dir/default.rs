@@ -47,7 +47,8 @@ pub fn is_default_with_data(dir: &Path) -> bool {
     dir.extension().is_some_and(|end| end == "data" || end == "etcd") && has_data(dir)
 }
 
-fn has_data(dir: &Path) -> bool {
+/// Whether `dir` has a member's data, or an incomplete restore.
+pub fn has_data(dir: &Path) -> bool {
     match Layout::of(dir) {
         Ok(Layout::Empty) | Err(_) => false,
         // Other programs have files named `identity`, too.

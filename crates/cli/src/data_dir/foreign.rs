@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use quorate::files::{Role, is_segment};
 
 use super::layout::{IDENTITY, Layout, MEMBER, NODE};
-use super::{DataDirError, pending};
+use super::{DataDirError, guard, pending};
 use crate::client::Failure;
 use crate::etcd_dir;
 use crate::flags::{Program, Values};
@@ -43,7 +43,7 @@ pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<
     let is_shared = !values.rejoins()
         && found.iter().any(|path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
-            !Role::Server.includes(&name) && !Role::Evidence.includes(&name)
+            !Role::Server.includes(&name) && !Role::Evidence.includes(&name) && !guard::is_guard(path)
         });
     if let Some(remains) = [&node_dir, &dir.join(MEMBER).join(NODE)]
         .into_iter()

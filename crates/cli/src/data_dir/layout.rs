@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use quorate::rejoin::REPLACED;
 
 use super::DataDirError;
+use super::guard::is_guard;
 use crate::flags::Program;
 
 /// The directory that has all of a member's state under etcd's name.
@@ -93,6 +94,8 @@ impl Layout {
     pub fn node_dir(self, dir: &Path, program: Program) -> Result<PathBuf, DataDirError> {
         match (self, program) {
             (Layout::Moving | Layout::Converting, _) => Err(DataDirError::Interrupted(dir.to_owned())),
+            // The directory was flat before it lost its identity.
+            (Layout::Empty, Program::Etcd) if is_guard(&dir.join(MEMBER)) => Ok(dir.to_owned()),
             (Layout::Flat, _) | (Layout::Empty | Layout::Etcd, Program::Quorate) => Ok(dir.to_owned()),
             (Layout::Nested, _) | (Layout::Empty | Layout::Etcd, Program::Etcd) => {
                 Ok(dir.join(MEMBER).join(NODE))

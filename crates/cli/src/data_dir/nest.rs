@@ -10,10 +10,10 @@ use std::path::Path;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 
-use super::DataDirError;
+use super::{DataDirError, guard};
 use quorate_replica::files::is_node_file;
 
-use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, exists};
+use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE};
 use super::steps::Step;
 
 /// Moves the files of a `Flat` directory. If that is not possible the directory stays flat, with a warning,
@@ -67,11 +67,7 @@ fn make_room(dir: &Path) -> Result<(), DataDirError> {
     if let Some(link) = files.find(|file| file.is_symlink()) {
         return Err(DataDirError::Link(link));
     }
-    // This fails for a mount point, a link, or a directory with somebody's files.
-    let member = dir.join(MEMBER);
-    if exists(&member)? {
-        fs::remove_dir(&member).map_err(DataDirError::io("replace", &member))?;
-    }
+    guard::remove(dir).map_err(DataDirError::io("replace", &dir.join(MEMBER)))?;
     let moving = dir.join(MOVING);
     Step::MakeDir(moving.join(NODE)).run().inspect_err(|_| {
         // Nothing is in them yet. If they stay, the next start tries the move again.

@@ -291,6 +291,7 @@ fn print_next_steps(
 ) -> Result<(), Failure> {
     let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
     pending::unmark(&data_dir);
+    data_dir::guard_against_etcd(&data_dir)?;
     let (shown, data_dir) = (readable(&data_dir), data_dir.display());
     let state = format!("{shown} now has revision {}", made.revision);
     let identity = format!("(member {id:x} of cluster {:x}).", made.cluster);
