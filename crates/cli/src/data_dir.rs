@@ -189,6 +189,11 @@ pub fn prepare(mut layout: Layout, values: &Values, settings: &Settings) -> Resu
         return foreign::node_dir(layout, values, settings);
     }
     try_guard_against_etcd(dir);
+    if layout == Layout::Nested
+        && let Err(error) = nest::collect_kept(dir)
+    {
+        tracing::warn!(%error, "kept data stays outside member/, where `quorate doctor` does not report it");
+    }
     layout.node_dir(dir, values.program)
 }
 

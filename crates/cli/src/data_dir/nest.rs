@@ -7,13 +7,14 @@ use std::fs::{self, File};
 use std::io::ErrorKind;
 use std::path::Path;
 
-use rustix::fs::{FlockOperation, flock};
+use quorate::files::{KEPT, REPLACED, Role};
+use rustix::fs::{Access, FlockOperation, access, flock};
 use rustix::io::Errno;
 
 use super::{DataDirError, guard};
 use quorate_replica::files::is_node_file;
 
-use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE};
+use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, exists};
 use super::steps::Step;
 
 /// Moves the files of a `Flat` directory. If that is not possible the directory stays flat, with a warning,
@@ -62,10 +63,8 @@ fn lock(dir: &Path) -> Result<Option<File>, DataDirError> {
 
 /// Does whatever may fail for a lasting reason, before any file is moved.
 fn make_room(dir: &Path) -> Result<(), DataDirError> {
-    // A relative link would point elsewhere afterwards.
-    let mut files = node_files(dir)?.into_iter().map(|name| dir.join(name));
-    if let Some(link) = files.find(|file| file.is_symlink()) {
-        return Err(DataDirError::Link(link));
+    for path in node_files(dir)?.into_iter().map(|name| dir.join(name)) {
+        check_movable(&path)?;
     }
     guard::remove(dir).map_err(DataDirError::io("replace", &dir.join(MEMBER)))?;
     let moving = dir.join(MOVING);
@@ -74,6 +73,44 @@ fn make_room(dir: &Path) -> Result<(), DataDirError> {
         let _ = fs::remove_dir(moving.join(NODE));
         let _ = fs::remove_dir(&moving);
     })
+}
+
+fn check_movable(path: &Path) -> Result<(), DataDirError> {
+    // A relative link would point elsewhere afterwards.
+    if path.is_symlink() {
+        return Err(DataDirError::Link(path.to_owned()));
+    }
+    // Moving a directory changes its entry `..`.
+    if path.is_dir() {
+        access(path, Access::WRITE_OK).map_err(|error| DataDirError::io("move", path)(error.into()))?;
+    }
+    Ok(())
+}
+
+/// Whether a directory of this name has data that a rejoin or a recovery has replaced.
+fn is_kept(name: &str) -> bool {
+    name == REPLACED || Role::Kept.includes(name)
+}
+
+/// Moves the kept data that releases up to 0.4.0 have left at the top level of a `Nested` directory, where `doctor`
+/// does not see it. It gets the name of data that only an operator deletes.
+pub fn collect_kept(dir: &Path) -> Result<(), DataDirError> {
+    let node = dir.join(MEMBER).join(NODE);
+    let mut number = 1;
+    for name in node_files(dir)?.into_iter().filter(|name| is_kept(name)) {
+        let from = dir.join(name);
+        if !from.is_dir() {
+            continue;
+        }
+        check_movable(&from)?;
+        while exists(&node.join(format!("{KEPT}{number}")))? {
+            number += 1;
+        }
+        let to = node.join(format!("{KEPT}{number}"));
+        Step::Rename(from.clone(), to.clone()).run()?;
+        tracing::info!(from = %from.display(), to = %to.display(), "moved kept data");
+    }
+    Ok(())
 }
 
 /// What remains to be done.
@@ -87,14 +124,18 @@ fn steps(dir: &Path) -> Result<Vec<Step>, DataDirError> {
     Ok(steps)
 }
 
-/// The names of the node's files in `dir`: the identity first, the lock last.
+/// The names of the node's files and its kept directories in `dir`: the identity first, the lock last.
 fn node_files(dir: &Path) -> Result<Vec<String>, DataDirError> {
     let mut names = Vec::new();
     for entry in fs::read_dir(dir).map_err(DataDirError::io("read", dir))? {
         let entry = entry.map_err(DataDirError::io("read", dir))?;
+        let is_own = if entry.path().is_dir() {
+            is_kept
+        } else {
+            is_node_file
+        };
         if let Ok(name) = entry.file_name().into_string()
-            && is_node_file(&name)
-            && !entry.path().is_dir()
+            && is_own(&name)
         {
             names.push(name);
         }
@@ -157,6 +198,32 @@ mod tests {
             assert!(OPERATORS.iter().all(|name| dir.join(name).exists()));
             assert_eq!(fs::read_dir(dir).unwrap().count(), OPERATORS.len() + 1);
         }
+    }
+
+    fn keep(dir: &Path, name: &str, content: &str) {
+        fs::create_dir(dir.join(name)).unwrap();
+        fs::write(dir.join(name).join("store"), content).unwrap();
+    }
+
+    #[test]
+    fn kept_data_moves_too_even_if_an_earlier_release_has_left_it() {
+        let temp = flat();
+        let (dir, node) = (temp.path(), temp.path().join(MEMBER).join(NODE));
+        let kept = |name: &str| fs::read_to_string(node.join(name).join("store")).unwrap();
+        let names = [REPLACED, "quorate-kept-1", "quorate-former-cluster"];
+        for name in names {
+            keep(dir, name, name);
+        }
+        keep(dir, "quorate-kept-notes", "an operator's");
+        assert_eq!(begin(dir).unwrap(), Layout::Nested);
+        assert_eq!(names.map(kept), names);
+
+        keep(dir, REPLACED, "left");
+        keep(dir, "quorate-kept-1", "left");
+        collect_kept(dir).unwrap();
+        assert_eq!(names.map(kept), names);
+        assert_eq!(["quorate-kept-2", "quorate-kept-3"].map(kept), ["left"; 2]);
+        assert!(dir.join("quorate-kept-notes").exists());
     }
 
     #[test]

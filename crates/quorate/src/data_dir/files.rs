@@ -7,7 +7,7 @@ use quorate_base::disk::OUTVOTED;
 /// The subdirectory of the data directory that has the data of the member's former ID.
 pub const REPLACED: &str = "quorate-replaced";
 /// With a number at the end: what [`REPLACED`] is renamed to if its data is kept and a later repair needs the name.
-pub(crate) const KEPT: &str = "quorate-kept-";
+pub const KEPT: &str = "quorate-kept-";
 /// The name that release 0.2.0 uses in place of [`KEPT`].
 pub(crate) const FORMER_CLUSTER: &str = "quorate-former-cluster";
 /// After a segment's name: a recovery has kept that segment. The file is empty while the log still uses the segment.
