@@ -5,8 +5,10 @@
 mod alarm;
 mod key_hash;
 mod leadership;
+mod restart;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use quorate::{Absence, Audit, CompareError, Fatal, Verdict};
@@ -23,13 +25,14 @@ use crate::{Lifecycle, Root, now_millis};
 use alarm::{UNCLEAR, act_on, raise_for_all, remedy, resolve_undecided, retry_alarm};
 pub(crate) use alarm::{clear_alarm, raise};
 pub(crate) use key_hash::{KeyHashes, hash};
+pub(crate) use restart::confirmed_by_peer;
 
 /// When members compare their keys. Each comparison reads all of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ConsistencyChecks {
     /// A member compares before it serves data.
     pub at_start: bool,
-    /// The leader compares this often.
+    /// The leader compares this often. If it is set, each member also compares after a restart, while it serves.
     pub every: Option<Duration>,
     /// The leader looks this often whether there was a compaction, and compares after it.
     pub after_compactions: Option<Duration>,
@@ -49,11 +52,18 @@ pub(crate) struct Hashing {
     /// Held during a comparison that a client has requested, since each one scans every member's store.
     requested: Arc<tokio::sync::Mutex<()>>,
     alarm_has_failed: tokio::sync::Notify,
+    /// A comparison has confirmed this member's store since its start.
+    is_confirmed: AtomicBool,
 }
 
 fn has_all_voters(cluster: &Cluster, audit: &Audit) -> bool {
     let membership = cluster.member.membership();
     membership.voters.iter().all(|id| audit.digests.contains_key(id))
+}
+
+/// Whether waiting for further voters would not change the verdict.
+fn is_decided(cluster: &Cluster, audit: &Audit) -> bool {
+    !audit.confirmed.is_empty() || has_all_voters(cluster, audit)
 }
 
 fn describe(absence: Absence) -> &'static str {
@@ -73,11 +83,10 @@ async fn compare(cluster: &Cluster) -> Result<Audit, Error> {
         return Err(Error::Internal("its store is damaged".to_owned()));
     }
     let until = Instant::now() + cluster.member.cut_off_after();
-    let is_decided = |audit: &Audit| !audit.confirmed.is_empty() || has_all_voters(cluster, audit);
     let mut difference = None;
     let audit = loop {
         match cluster.node().compare_states().await {
-            Ok(audit) if is_decided(&audit) => break audit,
+            Ok(audit) if is_decided(cluster, &audit) => break audit,
             Ok(audit) if audit.verdict != Verdict::Consistent => difference = Some(audit),
             // A difference stands, even if the member that differed or the quorum is gone by now.
             last if Instant::now() >= until && difference.is_none() => {
@@ -93,6 +102,9 @@ async fn compare(cluster: &Cluster) -> Result<Audit, Error> {
         }
         tokio::time::sleep(cluster.member.config.heartbeat).await;
     };
+    if audit.confirmed.contains(&cluster.id()) {
+        cluster.state.hashing.is_confirmed.store(true, Relaxed);
+    }
     for (member, absence) in &audit.missing {
         tracing::info!(
             member = hex(*member),
@@ -219,7 +231,7 @@ async fn confirm_when_in_doubt(cluster: &Arc<Cluster>) {
     }
 }
 
-/// Compares the members' keys at intervals and after compactions, while this member leads.
+/// Compares the members' keys after a restart and, while this member leads, at intervals and after compactions.
 pub(crate) async fn run(cluster: Arc<Cluster>) {
     let checks = cluster.options.consistency;
     let periodic = async {
@@ -230,6 +242,12 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
             if now_millis().abs_diff(compared) >= millis(every) {
                 check_as_leader(&cluster).await;
             }
+        }
+        std::future::pending().await
+    };
+    let after_restart = async {
+        if checks.every.is_some() {
+            restart::compare(&cluster).await;
         }
         std::future::pending().await
     };
@@ -254,6 +272,7 @@ pub(crate) async fn run(cluster: Arc<Cluster>) {
     let mut status = cluster.member.status.clone();
     quorate_env::select! {
         () = periodic => {}
+        () = after_restart => {}
         () = after_compactions => {}
         () = resolve_undecided(&cluster) => {}
         () = retry_alarm(&cluster) => {}

@@ -43,6 +43,7 @@ impl KvMachine {
         let existed = Kv::exists(&*disk)?;
         let kv = Kv::open_repairable(disk.clone(), options)?;
         observer.opened(disk, &kv, existed)?;
+        let had_data = kv.applied().index > Index::ZERO;
         let machine = KvMachine {
             kv: Arc::new(SharedKv::new(kv)),
             status: Arc::default(),
@@ -52,6 +53,7 @@ impl KvMachine {
             failure: None,
             space: (Index::ZERO, 0, false),
         };
+        machine.status.had_data.store(had_data, Relaxed);
         machine.publish_state(&machine.kv.read());
         machine.publish_damage(&machine.kv.read());
         Ok(machine)
@@ -290,7 +292,13 @@ impl StateMachine for KvMachine {
 
     fn digest(&self) -> io::Result<Digest> {
         let digest = self.kv.read().digest()?;
-        Ok(Box::new(|| quorate::at_low_priority(digest)))
+        self.status.was_hashed.store(true, Relaxed);
+        let hashing = self.status.hashing.clone();
+        Ok(Box::new(|| {
+            let digest = quorate::at_low_priority(digest);
+            drop(hashing);
+            digest
+        }))
     }
 
     /// The node calls `batch_applied`, which publishes the new state, only after it has verified that state.

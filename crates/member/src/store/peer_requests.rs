@@ -334,11 +334,18 @@ pub(crate) enum RepairQuery {
     Diverged = 2,
     /// The sender's repair is blocked. The receiver answers whether it has raised the alarm.
     Blocked = 3,
+    /// The sender's comparison has confirmed the receiver's store. Releases up to 0.4.0 refuse it.
+    Confirmed = 4,
 }
 
 impl RepairQuery {
     pub fn decode(byte: u8) -> Option<RepairQuery> {
-        let all = [RepairQuery::IsStuck, RepairQuery::Diverged, RepairQuery::Blocked];
+        let all = [
+            RepairQuery::IsStuck,
+            RepairQuery::Diverged,
+            RepairQuery::Blocked,
+            RepairQuery::Confirmed,
+        ];
         all.into_iter().find(|message| *message as u8 == byte)
     }
 }
@@ -418,6 +425,7 @@ mod tests {
             Request::CheckRoot(None),
             Request::CheckRoot(Some("root".into())),
             Request::Repair(RepairQuery::Blocked),
+            Request::Repair(RepairQuery::Confirmed),
             Request::AllowLag(true),
             Request::AllowLag(false),
             Request::Question("member\n{}".into()),

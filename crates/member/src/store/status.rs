@@ -1,5 +1,6 @@
 //! What the state machine publishes for every task to read: its revision, its alarms and its counts.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU32, AtomicU64, Ordering::Relaxed};
 
 use quorate_kv::{AlarmKind, Applied, Response, ResponseOp};
@@ -24,6 +25,12 @@ pub struct StoreStatus {
     pub(super) was_damaged: AtomicBool,
     /// See [`quorate_kv::Kv::take_scrub_request`].
     pub(crate) wants_scrub: AtomicBool,
+    /// Whether the store had applied any entry when it was opened.
+    pub(super) had_data: AtomicBool,
+    /// Whether a comparison or a repair has asked for its digest since then.
+    pub(super) was_hashed: AtomicBool,
+    /// Each digest that is being computed holds a clone.
+    pub(super) hashing: Arc<()>,
     /// Counts for the metrics.
     pub operations: Operations,
     /// Notified when background work of the store has ended, and after each batch of entries while none runs.
@@ -39,6 +46,21 @@ impl StoreStatus {
     /// The store's revision after the last applied batch.
     pub fn revision(&self) -> i64 {
         self.revision.load(Relaxed)
+    }
+
+    /// Whether the store had applied any entry when it was opened.
+    pub(crate) fn had_data(&self) -> bool {
+        self.had_data.load(Relaxed)
+    }
+
+    /// Whether any member has asked for the store's digest since it was opened.
+    pub(crate) fn was_hashed(&self) -> bool {
+        self.was_hashed.load(Relaxed)
+    }
+
+    /// Whether a digest is being computed.
+    pub(crate) fn is_hashing(&self) -> bool {
+        Arc::strong_count(&self.hashing) > 1
     }
 
     /// Whether the store found the disk of this member full.

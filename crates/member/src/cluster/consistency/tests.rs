@@ -390,3 +390,73 @@ fn the_comparison_that_confirms_a_copy_raises_the_alarm_for_an_outlier() {
         assert_eq!(members.alarms().await, [5]);
     });
 }
+
+/// Members that compare their stores daily, and so after each restart.
+async fn checking_members(machine: Arc<crate::tests::Machine>, count: usize) -> Members {
+    let mut members = Members::new(machine, count);
+    members.options.consistency.every = Some(24 * 3600 * SECOND);
+    let members = members.ready().await;
+    members.propose(put("key", 1)).await;
+    sleep(10 * SECOND).await;
+    members
+}
+
+#[test]
+fn a_restarted_member_with_another_store_is_repaired() {
+    simulate(async |machine| {
+        let mut members = checking_members(machine, 3).await;
+        members.diverge(3).await;
+        members.stop(3).await;
+        members.start(3).await;
+        until(|| members[3].node().repair_status().last.is_some()).await;
+        assert!(members.alarms().await.is_empty());
+    });
+}
+
+#[test]
+fn members_that_restart_together_share_one_comparison() {
+    simulate(async |machine| {
+        let mut members = checking_members(machine, 3).await;
+        let is_hashed = |member: &Cluster| member.member.store_status.was_hashed();
+        assert!(!is_hashed(&members[1]), "new members have nothing to compare");
+        for id in 1..=3 {
+            members.stop(id).await;
+        }
+        for id in 1..=3 {
+            members.start(id).await;
+        }
+        let before = [1, 2, 3].map(|id| compared(&members[id]));
+        sleep(30 * SECOND).await;
+        let has_compared = [1, 2, 3].map(|id| compared(&members[id]) != before[id as usize - 1]);
+        assert_eq!(has_compared, [true, false, false]);
+        assert!((1..=3).all(|id| is_hashed(&members[id])));
+    });
+}
+
+#[test]
+fn a_restarted_member_compares_once_it_has_a_quorum_and_ignores_an_outdated_confirmation() {
+    simulate(async |machine| {
+        let mut members = checking_members(machine, 2).await;
+        members.diverge(2).await;
+        members.stop(2).await;
+        members.stop(1).await;
+        members.start(2).await;
+        confirmed_by_peer(&members[2]);
+        sleep(20 * SECOND).await;
+        members.options.consistency.every = None;
+        members.start(1).await;
+        sleep(20 * SECOND).await;
+        assert_eq!(members.alarms().await, [0]);
+    });
+}
+
+#[test]
+fn a_single_member_does_not_read_its_store_after_a_restart() {
+    simulate(async |machine| {
+        let mut members = checking_members(machine, 1).await;
+        members.stop(1).await;
+        members.start(1).await;
+        sleep(20 * SECOND).await;
+        assert!(!members[1].member.store_status.was_hashed());
+    });
+}

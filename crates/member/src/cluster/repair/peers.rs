@@ -33,6 +33,10 @@ pub(crate) async fn answer(cluster: &Cluster, from: NodeId, message: RepairQuery
             cluster.repairs().accused.notify_one();
             cluster.can_repair_store()
         }
+        RepairQuery::Confirmed => {
+            consistency::confirmed_by_peer(cluster);
+            true
+        }
         RepairQuery::Blocked => {
             // A repair tells nobody that the intact stores differ. A comparison does, and so keeps them from serving.
             let node = cluster.node().clone();
