@@ -9,7 +9,7 @@
 
 mod encrypted;
 mod keeper;
-mod key_record;
+pub(crate) mod key_record;
 mod member;
 mod objects;
 mod partial;

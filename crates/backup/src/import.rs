@@ -20,6 +20,7 @@ use ring::digest;
 use rustix::fs::{FlockOperation, flock};
 use thiserror::Error;
 
+use super::archive::key_record;
 use super::bbolt::Reader;
 use super::buckets::*;
 use super::hash::Marker;
@@ -86,6 +87,7 @@ pub struct Snapshot {
     warnings: Vec<String>,
     /// The operator prefers a doubtful ZooKeeper tree to no restore.
     accepts_damaged_tree: bool,
+    was_encrypted: bool,
 }
 
 /// The result of reading the whole database.
@@ -189,7 +191,14 @@ impl Snapshot {
             marker: None,
             warnings: Vec::new(),
             accepts_damaged_tree: skip_checksum,
+            was_encrypted: false,
         })
+    }
+
+    /// Says that the file is a decrypted copy. The restored member then refuses to write a backup in clear text, as
+    /// after a restore from an encrypted archive.
+    pub fn mark_encrypted(&mut self) {
+        self.was_encrypted = true;
     }
 
     /// Calls `show` with how many changes of keys are restored, and how many there are.
@@ -444,6 +453,9 @@ impl Snapshot {
                     Err(damage) if self.accepts_damaged_tree => self.warnings.push(damage.to_string()),
                     checked => checked?,
                 }
+            }
+            if self.was_encrypted {
+                key_record::write(&*disk)?;
             }
             replay.bump(bump)?;
             revision = replay.revision();

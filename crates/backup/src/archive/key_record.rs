@@ -2,7 +2,7 @@
 //!
 //! The leader replicates that fact with an encryption marker. This record covers the time before it can: until an
 //! upgrade is finalized, and after a restore. It is an empty file, which a member creates when it starts with a key or
-//! is restored from an encrypted timeline. Only `--backup-unencrypted` deletes it.
+//! is restored from an encrypted timeline or snapshot. Only `--backup-unencrypted` deletes it.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
@@ -66,6 +66,6 @@ impl KeyRecord {
 }
 
 /// Records in a data directory that the backup is encrypted.
-pub(super) fn write(disk: &dyn Disk) -> io::Result<()> {
+pub(crate) fn write(disk: &dyn Disk) -> io::Result<()> {
     replace_file(disk, FILE, &format!("{FILE}.new"), &[])
 }

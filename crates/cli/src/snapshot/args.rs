@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 use quorate_server::backup::Bump;
 
 use super::condition::Condition;
-use super::file::KeyArg;
+use super::file::{KeyArg, KeyFile};
 use crate::args::{ClientArgs, FormArgs};
 use crate::program_name::runs_as_etcd_tool;
 
@@ -48,7 +48,7 @@ pub struct SaveArgs {
     /// File to write the snapshot to
     pub file: PathBuf,
     #[command(flatten)]
-    pub key: KeyArg,
+    pub key: KeyFile,
     #[command(flatten)]
     #[allow(missing_docs)]
     pub client: ClientArgs,

@@ -12,29 +12,41 @@ use quorate_server::backup::encryption::{DecryptError, Keys, Rejection};
 use quorate_server::backup::wrapping::{Wrapping, gunzip};
 
 use super::readable;
+use crate::block_on;
 use crate::client::Failure;
 use crate::scratch::Scratch;
-use crate::{block_on, output};
 
 /// The name under which saved snapshots are encrypted. A file may be renamed, so readers accept any.
 const NAME: &str = "snapshot";
 
 /// The key of an encrypted snapshot.
 #[derive(Debug, clap::Args)]
-pub struct KeyArg {
+pub struct KeyFile {
     /// Key file of an encrypted snapshot, from age-keygen [default: $ETCD_BACKUP_KEY_FILE]
     #[arg(long, value_name = "FILE")]
     backup_key_file: Option<OsString>,
+}
+
+/// The key of a snapshot that is read.
+#[derive(Debug, clap::Args)]
+pub struct KeyArg {
+    #[command(flatten)]
+    key: KeyFile,
+    /// With a key, also accept an unencrypted snapshot, which cannot be authenticated
+    #[arg(long)]
+    allow_unencrypted: bool,
 }
 
 /// A snapshot as an unencrypted local file.
 pub struct LocalFile {
     /// The file.
     pub path: PathBuf,
+    /// Whether it was decrypted.
+    pub was_encrypted: bool,
     copy: Option<Scratch>,
 }
 
-impl KeyArg {
+impl KeyFile {
     /// An empty name counts as none, as it does for the server.
     fn file(&self) -> Option<OsString> {
         let file = self.backup_key_file.clone();
@@ -48,7 +60,9 @@ impl KeyArg {
         keys.transpose()
             .map_err(|error| Failure::refused(error.to_string()))
     }
+}
 
+impl KeyArg {
     /// Downloads, decompresses and decrypts `file` as far as that is needed.
     pub fn local(
         &self,
@@ -58,6 +72,7 @@ impl KeyArg {
         let name = readable(file);
         let mut local = LocalFile {
             path: file.to_owned(),
+            was_encrypted: false,
             copy: None,
         };
         if let Some(url) = file.to_str().filter(|text| text.starts_with("s3://")) {
@@ -80,23 +95,24 @@ impl KeyArg {
             })?;
         }
         let wrapping = local.wrapping();
-        // The flag demands an authentic file. The variable is also set for the archive, so it only offers the keys.
+        // With a key, the file must be authentic: anyone could have put an unencrypted one in its place.
         let needs_keys = match wrapping {
             Some(wrapping) => wrapping == Wrapping::Encrypted,
-            None => self.backup_key_file.is_some(),
+            None => !self.allow_unencrypted,
         };
-        let keys = if needs_keys { self.read()? } else { None };
+        let keys = if needs_keys { self.key.read()? } else { None };
+        local.was_encrypted = keys.is_some();
         match (keys, wrapping) {
             (Some(keys), _) => local.replace(&scratch, |from, to| {
                 decrypt(&keys, from, to).map_err(|error| match error {
+                    DecryptError::Rejected(reason @ Rejection::Unencrypted) => Failure::refused(format!(
+                        "{name} {reason}: if you trust it, add --allow-unencrypted"
+                    )),
                     DecryptError::Rejected(reason) => Failure::refused(format!("{name} {reason}")),
                     DecryptError::Io(error) => Failure::refused(format!("cannot decrypt {name}: {error}")),
                 })
             })?,
             (None, Some(wrapping)) => return Err(Failure::refused(format!("{name} {wrapping}"))),
-            (None, None) if self.file().is_some() && local.path.is_file() => {
-                output::report(&format!("warning: {name} {}", Rejection::Unencrypted));
-            }
             (None, None) => {}
         }
         Ok(local)

@@ -201,12 +201,15 @@ fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if args.wal_dir.is_some() {
         eprintln!("quorate: --wal-dir has no effect: the write-ahead log is stored in the data directory");
     }
-    let made = make(
-        open(&file.path, args.skip_hash_check),
-        &args.member,
-        args.bump.into(),
-    );
-    print_restored(&args.member, made.map_err(|failure| failure.or_in_etcdctl(1))?)
+    let mut source = open(&file.path, args.skip_hash_check);
+    if let Ok(snapshot) = &mut source
+        && file.was_encrypted
+    {
+        snapshot.mark_encrypted();
+    }
+    let made = make(source, &args.member, args.bump.into());
+    let made = made.map_err(|failure| failure.or_in_etcdctl(1))?;
+    print_restored(&args.member, made)
 }
 
 /// `quorate import`

@@ -197,6 +197,31 @@ async fn a_single_member_remembers_encryption_without_its_key_and_its_archive() 
     }
 }
 
+#[tokio::test]
+async fn encryption_outlasts_the_restore_of_a_snapshot() {
+    let mut it = Setup::new(&[]);
+    let key = format!("--backup-key-file={}", it.key_file("key", &[]));
+    it.restart("").await;
+    let file = it.dir.0.join("saved.db").display().to_string();
+    quorate_ok(&["snapshot", "save", &file, &key, "--endpoints", &it.server.url()]);
+
+    let mut restored = Setup::new(&[]);
+    let data_dir = format!("--data-dir={}", restored.server.data_dir.display());
+    let members = format!("--initial-cluster=n1={}", restored.server.peer_url());
+    quorate_ok(&[
+        "snapshot",
+        "restore",
+        &file,
+        &key,
+        "--name=n1",
+        &data_dir,
+        &members,
+    ]);
+    restored.restart("").await;
+    restored.wait_for_log(REFUSAL).await;
+    assert!(files(&restored.archive).is_empty());
+}
+
 fn own_record(server: &Server) -> Option<PathBuf> {
     let mut files = files(&server.data_dir).into_iter();
     files.find(|it| name(it) == "backup-encrypted")

@@ -39,7 +39,7 @@ async fn a_saved_snapshot_is_encrypted_on_request() {
     }
     assert!(files(&data).iter().all(|path| !path.ends_with("snapshot.db")));
 
-    // The variable encrypts as the flag does, but still admits a snapshot in clear text.
+    // The variable encrypts and authenticates as the flag does.
     let with_variable = |key: &str, args: &[&str]| {
         let mut command = Command::new(QUORATE);
         command
@@ -55,10 +55,16 @@ async fn a_saved_snapshot_is_encrypted_on_request() {
     ends(&with_variable(&key, &save), 0, &["encrypted with the key age1"]);
     assert!(!has_secret(&file));
     ends(&with_variable(&key, &["verify", &file]), 0, &[]);
+    let other = it.dir.0.join("other").display().to_string();
+    for command in [&["status"][..], &["verify"], &["restore", "--data-dir", &other]] {
+        let run = |more: &[&str]| with_variable(&key, &[command, &[&clear], more].concat());
+        ends(&run(&[]), 1, &["is not encrypted", "--allow-unencrypted"]);
+        ends(&run(&["--allow-unencrypted"]), 0, &[]);
+    }
     ends(
-        &with_variable("missing", &["verify", &clear]),
+        &with_variable(&key, &["verify", &clear, "--backup-key-file="]),
         0,
-        &["is not encrypted"],
+        &[],
     );
     ends(
         &with_variable(&key, &[&save[..], &["--backup-key-file="]].concat()),
