@@ -15,7 +15,7 @@ pub enum Target {
     Latest,
     /// The state at a time.
     Time(Millis),
-    /// The first state with this revision.
+    /// The keys at this revision, with the users and roles that held until the next one.
     Revision(i64),
 }
 
@@ -63,10 +63,11 @@ pub fn choose(all: &[Timeline], named: Option<u64>, target: Target) -> Result<&T
     };
     let covering = having(&|span| target.is_in(span));
     if !covering.is_empty() {
-        // Up to the fork point, a child repeats its parent.
+        // Up to the fork point, a child repeats its parent. In one history, it may have later users at that point.
         let repeats_parent = |child: &Timeline| {
             child.parent().is_some_and(|parent| {
-                matches!(target, Target::Revision(wanted) if wanted <= parent.revision)
+                let last = parent.revision.saturating_sub((!parent.cause().is_fork()).into());
+                matches!(target, Target::Revision(wanted) if wanted <= last)
                     && covering.iter().any(|it| it.id == parent.timeline)
             })
         };

@@ -164,6 +164,11 @@ impl Plan {
         self.span.complete_until
     }
 
+    /// The last revision that can be restored from the snapshot.
+    pub fn last_revision(&self) -> i64 {
+        self.span.last_revision
+    }
+
     /// Whether the time of a fetched entry is when it was committed, as far as the archive shows.
     pub fn has_reliable_time(&self, entry: &Entry) -> bool {
         let next = self.mistimed.partition_point(|range| *range.end() < entry.index);
@@ -174,8 +179,8 @@ impl Plan {
         !entry.is_replayed && !is_mistimed
     }
 
-    /// Passes the entries after the snapshot to `keep`, in order, until they reach the target. The result
-    /// applies them.
+    /// Passes the entries after the snapshot to `keep`, in order, until they reach the target. After a target
+    /// revision, it continues up to the next one, as far as the pieces are intact. The result applies the entries.
     ///
     /// # Errors
     /// If a piece that the target needs is damaged or missing, and those of `store` and `keep`.
@@ -190,7 +195,10 @@ impl Plan {
         }
         let (mut index, mut revision) = (self.snapshot.at.index, self.snapshot.revision);
         let is_reached = |revision| matches!(self.target, Target::Revision(wanted) if revision >= wanted);
-        let mut is_chained = self.snapshot.state.is_some();
+        let is_passed = |revision| matches!(self.target, Target::Revision(wanted) if revision > wanted);
+        // The highest revision so far, and the last entry that is known to have left the store at the target.
+        let (mut highest, mut last_at_target) = (revision, 0);
+        let (mut is_chained, mut is_cut_short) = (self.snapshot.state.is_some(), false);
         // With borrowed steps or an async closure, the compiler cannot show that this future is `Send`.
         let downloads = stream::iter(self.steps.clone())
             .map(|step| async move { (step, step.piece.read_if(store, accepts_unencrypted).await) });
@@ -199,15 +207,19 @@ impl Plan {
             (Target::Time(time), Some(last_before)) => Some(Cut::new(time, last_before)),
             _ => None,
         };
-        'pieces: while !is_reached(revision)
+        'pieces: while !is_passed(highest)
             && let Some((step, entries)) = downloads.next().await
         {
-            let mut entries = entries.map_err(|error| match error {
-                Error::Damaged(_) | Error::NotAuthentic { .. } | Error::Missing(_) => {
-                    interrupted(error, revision)
+            let mut entries = match entries {
+                Err(error @ (Error::Damaged(_) | Error::NotAuthentic { .. } | Error::Missing(_))) => {
+                    if !is_reached(revision) {
+                        return Err(interrupted(error, revision));
+                    }
+                    is_cut_short = true;
+                    break;
                 }
-                other => other,
-            })?;
+                entries => entries?,
+            };
             is_chained &= step.piece.to.hash.is_some();
             entries.retain(|it| index < it.index && it.index <= step.last);
             let ends = match &mut cut {
@@ -215,9 +227,15 @@ impl Plan {
                 None => false,
             };
             for entry in entries {
-                (index, revision) = (entry.index, revision.max(entry.revision));
+                highest = highest.max(entry.revision);
+                if !is_reached(revision) {
+                    (index, revision) = (entry.index, highest);
+                }
+                if self.target == Target::Revision(entry.revision) {
+                    last_at_target = entry.index;
+                }
                 keep(entry)?;
-                if is_reached(revision) {
+                if is_passed(highest) {
                     break 'pieces;
                 }
             }
@@ -229,7 +247,7 @@ impl Plan {
             return Err(Error::TimeUnknown(revision));
         }
         // If the target is inside the last entry, the state after that entry is never reached.
-        if matches!(self.target, Target::Revision(wanted) if revision > wanted) {
+        if is_passed(revision) {
             index = index.saturating_sub(1);
         }
         let check = self
@@ -240,12 +258,16 @@ impl Plan {
             // Only the name matters, but the content shows who has written it.
             encryption::read(store, check.timeline, &check.path(), accepts_unencrypted).await?;
         }
-        Ok(Replay::new(
+        let mut replay = Replay::new(
             self.target,
             self.snapshot,
             check.copied(),
             is_chained,
-        ))
+            last_at_target,
+        );
+        let ends_at_gap = self.is_followed && is_reached(revision) && !is_passed(highest);
+        replay.set_may_lack_users(is_cut_short || ends_at_gap);
+        Ok(replay)
     }
 }
 

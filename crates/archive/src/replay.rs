@@ -1,7 +1,7 @@
 //! Applies archived entries to a restored snapshot, and checks the result against what the cluster recorded.
 
 use quorate_base::{LogId, StateMachine};
-use quorate_kv::{Kv, zookeeper};
+use quorate_kv::{Command, Kv, zookeeper};
 
 use crate::Error;
 use crate::choose::Target;
@@ -24,6 +24,8 @@ pub struct Proof {
     pub later_commands: u64,
     /// Whether a hash chain ties all entries to the snapshot. If not, they may come from two histories.
     pub is_chained: bool,
+    /// Whether damage or a gap right after the target revision may hide changes of users that preceded the next one.
+    pub may_lack_users: bool,
 }
 
 /// See the module. Call [`begin`](Replay::begin), [`apply`](Replay::apply) for every fetched entry, and
@@ -35,22 +37,35 @@ pub struct Replay {
     /// Only the last state hash before the target is compared, since each comparison reads the whole store.
     check: Option<Check>,
     compares_hashes: bool,
+    /// The last entry whose recorded revision is the target, or 0.
+    last_at_target: u64,
+    /// The cluster may have made the revision after the target by now.
+    is_past_target: bool,
     proof: Proof,
 }
 
 impl Replay {
-    pub(crate) fn new(target: Target, snapshot: Snapshot, check: Option<Check>, is_chained: bool) -> Replay {
+    pub(crate) fn new(
+        target: Target,
+        snapshot: Snapshot,
+        check: Option<Check>,
+        is_chained: bool,
+        last_at_target: u64,
+    ) -> Replay {
         let proof = Proof {
             revision: snapshot.revision,
             state_hash_at: None,
             later_commands: 0,
             is_chained,
+            may_lack_users: false,
         };
         Replay {
             target,
             snapshot,
             check,
             compares_hashes: true,
+            last_at_target,
+            is_past_target: false,
             proof,
         }
     }
@@ -70,8 +85,12 @@ impl Replay {
             .map_or(Ok(()), |state| self.compare(kv, state))
     }
 
-    /// Applies an entry, unless the target is reached. Of a batch of ZooKeeper writes, it applies only those up to
-    /// the target revision.
+    pub(crate) fn set_may_lack_users(&mut self, may_lack: bool) {
+        self.proof.may_lack_users = may_lack;
+    }
+
+    /// Applies an entry. Of a batch of ZooKeeper writes, it applies only those up to the target revision. From
+    /// there to the next revision, it applies only changes of users, roles and authentication.
     ///
     /// # Errors
     /// If the entry does not fit, or leads to another state than it did in the cluster.
@@ -81,6 +100,7 @@ impl Replay {
             Target::Latest | Target::Time(_) => i64::MAX,
         };
         if kv.revision() >= until {
+            self.apply_after_target(kv, entry);
             return Ok(());
         }
         let (before, revision) = (kv.applied(), kv.revision());
@@ -109,6 +129,7 @@ impl Replay {
         }
         // The cluster recorded its revision and its hash after the whole entry.
         if kv.revision() == until && may_continue_after(entry, until) {
+            self.is_past_target = entry.index > self.last_at_target;
             return Ok(());
         }
         if entry.revision != 0 && entry.revision != kv.revision() {
@@ -117,6 +138,35 @@ impl Replay {
         match self.check {
             Some(check) if check.at.index == entry.index => self.compare(kv, check.state),
             _ => Ok(()),
+        }
+    }
+
+    /// Access control changes without a revision. Without these changes, a restore to the last revision could serve
+    /// protected keys to everyone. Other commands are left out: a compaction would take the target's history.
+    fn apply_after_target(&mut self, kv: &mut Kv, entry: &Entry) {
+        if self.is_past_target || !entry.has_command() {
+            return;
+        }
+        let command = Command::decode(&entry.command);
+        let makes_no_revision = matches!(
+            command,
+            Ok(Command::Auth(_)
+                | Command::Compact { .. }
+                | Command::LeaseGrant { .. }
+                | Command::Alarm { .. })
+        );
+        // A write whose revision was not recorded counts as successful, unless a later entry shows otherwise.
+        self.is_past_target =
+            entry.index > self.last_at_target && (entry.revision != 0 || !makes_no_revision);
+        if !self.is_past_target && matches!(&command, Ok(Command::Auth(change)) if !change.is_login()) {
+            let before = kv.applied();
+            let at = LogId {
+                index: before.index.next(),
+                ..before
+            };
+            // A command that is refused changes nothing, as when the cluster applied it.
+            let _ = kv.apply_without_keys(at, &entry.command);
+            self.proof.later_commands += 1;
         }
     }
 

@@ -201,6 +201,10 @@ fn describe_proof(proof: &Proof) -> String {
         let count = proof.later_commands;
         text += &format!("Later commands verified by the hash chain: {count}.\n");
     }
+    if proof.may_lack_users {
+        text += "The backup has damage or a gap right after this revision. Changes of users and\n\
+                 roles, or an `auth enable`, may be missing: check them before clients connect.\n";
+    }
     text
 }
 

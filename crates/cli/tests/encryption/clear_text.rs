@@ -222,6 +222,32 @@ async fn encryption_outlasts_the_restore_of_a_snapshot() {
     assert!(files(&restored.archive).is_empty());
 }
 
+#[tokio::test]
+async fn the_last_revision_has_the_users_from_after_a_change_of_the_key() {
+    let mut it = Setup::new(&["--bcrypt-cost=4"]);
+    let old = it.key_file("old", &[]);
+    let both = it.key_file("both", &[&old]);
+    it.restart(&old).await;
+    it.save(&old, 1).await;
+    it.restart(&both).await;
+    let has_child = async || (it.timelines(&both).get(1)?["snapshots"] != 0).then_some(());
+    wait_for("the second timeline", has_child).await;
+    quorate_ok(&["user", "add", "later:secret", "--endpoints", &it.server.url()]);
+    it.server.terminate();
+    it.server.wait_for_end().await;
+
+    fs::remove_dir_all(&it.server.data_dir).unwrap();
+    let data_dir = format!("--data-dir={}", it.server.data_dir.display());
+    let members = format!("--initial-cluster=n1={}", it.server.peer_url());
+    let restore = ["restore", "--from", &it.archive, "--backup-key-file", &both];
+    quorate_ok(&[&restore[..], &["--at=2", "--name=n1", &data_dir, &members]].concat());
+    it.restart(&both).await;
+    says(
+        &quorate_ok(&["user", "list", "--endpoints", &it.server.url()]),
+        &["later"],
+    );
+}
+
 fn own_record(server: &Server) -> Option<PathBuf> {
     let mut files = files(&server.data_dir).into_iter();
     files.find(|it| name(it) == "backup-encrypted")

@@ -345,6 +345,20 @@ async fn what_comes_before_a_damaged_or_missing_end_can_be_restored() {
         assert_eq!(value(&new, "k").await, (revision, Some(revision.to_string())));
     }
 
+    for (revision, may_lack_users) in [(2, false), (3, true)] {
+        let (scratch, moment) = (Scratch::new(), Moment::Revision(revision));
+        std::fs::create_dir_all(&scratch.0).expect("a directory");
+        let copy = scratch.0.join("copy.db");
+        let recovery =
+            quorate_server::backup::archive::Recovery::fetch(&archive, None, moment, true, &copy).await;
+        let recovery = recovery.expect("it is saved");
+        One::start_with(|config| {
+            let (_, proof) = recovery.restore(config, Bump::default()).expect("restored");
+            assert_eq!(proof.may_lack_users, may_lack_users, "revision {revision}");
+        })
+        .await;
+    }
+
     // An incomplete copy of the archive lacks it.
     fs::remove_file(&last).expect("removed");
     let found = status(&archive).await.expect("readable")[0];
