@@ -329,7 +329,7 @@ class Store:
         with self.step("backup"):
             run.command(run.client(leader, "snapshot", "save", str(snapshot)))
         run.add("snapshot, MiB", snapshot.stat().st_size / MIB)
-        self.restore("restore", ["snapshot", "restore", str(snapshot)])
+        self.restore("restore", ["snapshot", "restore", str(snapshot), *(["--bump-revision=0"] if run.is_quorate else [])])
         snapshot.unlink()
         os.sync()
         if run.is_quorate:
@@ -363,7 +363,7 @@ class Store:
         await_archive()
         hashed = call(leader, "maintenance/hashkv")["hash"]
         leader.set_flag("--backup-to", None)
-        self.restore("restore of the continuous backup", ["restore", f"--from={archive}"], free_space)
+        self.restore("restore of the continuous backup", ["restore", f"--from={archive}", "--bump-revision=0"], free_space)
         if call(leader, "maintenance/hashkv")["hash"] != hashed:
             run.fault("the continuous backup has restored other keys")
 

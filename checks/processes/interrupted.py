@@ -208,9 +208,9 @@ def main() -> None:
             fill(endpoint, random.Random(1), 300)
             expected = everything(endpoint)
             subprocess.run([quorate, "snapshot", "save", snapshot, "--endpoints", endpoint], check=True, capture_output=True)
-        every.run("snapshot restore", ["snapshot", "restore", snapshot], expected, FAULTS)
+        every.run("snapshot restore", ["snapshot", "restore", snapshot, "--bump-revision=0"], expected, FAULTS)
         # Only this command handles the signal, to remove its download.
-        every.run("restore", ["restore", "--from", backups], expected, [*FAULTS, ("signal=SIGTERM", CALLS)])
+        every.run("restore", ["restore", "--from", backups, "--bump-revision=0"], expected, [*FAULTS, ("signal=SIGTERM", CALLS)])
         if args.etcd:
             with Cluster("etcd", [os.path.abspath(args.etcd)]) as cluster:
                 fill(cluster.endpoints[0], random.Random(2), 300)

@@ -248,8 +248,8 @@ def check(version: str, fixture: Path, binary: Path) -> tuple[str, list[str]]:
         expected = json.loads((home / "expected.json").read_text())
         member = Member(binary, home, version)
         local = tuple(subject for subject in expected if subject in LOCAL)
-        member.run("restore", "--from=archive", *member.identity("from-archive"))
-        member.run("snapshot", "restore", "snapshot.db", *member.identity("from-snapshot"))
+        member.run("restore", "--from=archive", "--bump-revision=0", *member.identity("from-archive"))
+        member.run("snapshot", "restore", "snapshot.db", "--bump-revision=0", *member.identity("from-snapshot"))
         for data in ["data", "from-archive", "from-snapshot"]:
             with member.serving(data):
                 if data == "data":

@@ -53,7 +53,7 @@ def rejoin(cluster: Deployment, member: Member, moves_data: bool = False) -> Non
 def recover(cluster: Deployment, source: Member) -> str | None:
     """The procedure of docs/operations/recovery.md for continuing from one member's data. Returns the command's refusal, if any."""
     cluster.stop(cluster.members)
-    command = ["recover", "--data-dir", str(source.data), "--keep-members", "--bump-revision", "1000000000", "--mark-compacted"]
+    command = ["recover", "--data-dir", str(source.data), "--keep-members"]
     result = execute(cluster.run.quorate, *command, "--dry-run")
     if found := re.search(r"of cluster (\w+)", result.stdout):
         result = execute(cluster.run.quorate, *command, "--confirm", found[1])

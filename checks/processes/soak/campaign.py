@@ -161,7 +161,7 @@ class Campaign(ABC):
         self.run.expect_none(f"the etcd watch equals the history ({skipped} revisions compacted)", audit.watch(self.watcher, history))
         model = audit.final_state(history)
         self.run.expect_none("every member ended with that history's state", audit.differences(model, live))
-        with self.archive.restore("restored", 3, revision, "--bump-revision=1000000000", "--mark-compacted") as restored:
+        with self.archive.restore("restored", 3, revision) as restored:
             claim = f"a restored cluster serves those {len(model)} keys through the three protocols"
             self.run.expect_none(claim, audit.differences(model, read_state(restored)))
             for kind in STORES:

@@ -93,8 +93,10 @@ class Archive:
     def history(self, first: int, last: int) -> list[Change]:
         """All changes of the clients' keys after revision `first`, up to `last`."""
         changes: list[Change] = []
+        # Releases up to 0.4.0 keep the history by default, and do not accept the flag alone.
+        keep_history = ["--bump-revision=0"] if "[default: 1000000000]" in " ".join(output(self.binary, "restore", "--help").split()) else []
         while last > first:
-            with self.restore("history", 1, last) as cluster:
+            with self.restore("history", 1, last, *keep_history) as cluster:
                 last, piece = retry(f"the history up to revision {last}", lambda: read_piece(cluster, first, last))
             changes[:0] = piece
         return changes

@@ -118,7 +118,7 @@ class Restored(Cluster):
 
     def __init__(self, quorate: str, point: list[str]) -> None:
         super().__init__("restored", [quorate, "serve"], tls=True)
-        self.restore = [quorate, "restore", f"--from={URL}", *KEY, *point]
+        self.restore = [quorate, "restore", f"--from={URL}", *KEY, *point, "--bump-revision=0"]
 
     def prepare(self, member: Member) -> None:
         flags = [flag for flag in member.identity() if not flag.startswith("--initial-advertise-peer-urls")]
@@ -153,7 +153,8 @@ def add_users(cluster: Cluster) -> None:
 
 
 def recover(quorate: str, cluster: Cluster, member: int) -> None:
-    command = [quorate, "recover", f"--data-dir={cluster.dir}/n{member + 1}"]
+    """The revision is not raised, so that both timelines have some of the same revisions."""
+    command = [quorate, "recover", f"--data-dir={cluster.dir}/n{member + 1}", "--bump-revision=0"]
     found = subprocess.run([*command, "--dry-run"], check=True, capture_output=True, text=True).stdout
     subprocess.run([*command, "--confirm", re.findall("of cluster ([0-9a-f]+)", found)[0]], check=True, capture_output=True)
     cluster.restart(member)

@@ -317,7 +317,7 @@ class History:
         """For each route its name, the state of the source, and the state of the copy."""
         quorate, source = self.products["quorate"], self.server
         expected = source.state()
-        copy = self.restored(self.save(source), quorate)
+        copy = self.restored(self.save(source), quorate, "--bump-revision=0")
         yield "snapshot restore", expected, copy.state()
         file = self.save(copy)
         copy.kill()

@@ -137,7 +137,7 @@ def main() -> None:
             takeover = [*quorate, "import", *(f"--from-etcd={cluster.dir}/n{n}" for n in (1, 2, 3))]
             with Restored("quorate", serve, takeover) as heir:
                 failures += compare("etcd's data directory", at_the_end, everything(heir.endpoints[2]))
-        with Restored("quorate", serve, [*quorate, "snapshot", "restore", first]) as cluster:
+        with Restored("quorate", serve, [*quorate, "snapshot", "restore", first, "--bump-revision=0"]) as cluster:
             failures += compare("etcd's state on quorate", before, everything(cluster.endpoints[1]))
             command = [etcdctl, "--endpoints", cluster.endpoints[2], "snapshot", "save", second]
             subprocess.run(command, check=True, capture_output=True, env={**cluster.env, "ETCDCTL_API": "3"})

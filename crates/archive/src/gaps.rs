@@ -67,7 +67,8 @@ fn gaps_of(all: &[Timeline], branch: u64) -> Vec<(usize, Gap)> {
 }
 
 /// The last revision of the parent, if a cluster kept its data across a fork but its log did not reach back to
-/// the fork point. Later revisions up to its first snapshot are in neither timeline.
+/// the fork point. Later revisions up to its first snapshot are in neither timeline. But a recovery that raised the
+/// revision began anew, as a restore does, so nothing is missing if the parent reaches the revision before that.
 fn end_of_unshared_parent(all: &[Timeline], child: &Timeline) -> Option<i64> {
     let parent = child.parent()?;
     if !matches!(parent.cause(), Cause::Recovered | Cause::Diverged) || parent.index > 0 {
@@ -80,7 +81,8 @@ fn end_of_unshared_parent(all: &[Timeline], child: &Timeline) -> Option<i64> {
         .last()?
         .last_revision;
     let first = child.runs.first().map(|run| run.first.0);
-    first.is_none_or(|first| first > end).then_some(end)
+    let is_complete = (parent.raised_from..parent.raised_to).contains(&end);
+    (!is_complete && first.is_none_or(|first| first > end)).then_some(end)
 }
 
 fn has_start(timeline: &Timeline) -> bool {

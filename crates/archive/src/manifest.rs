@@ -63,6 +63,11 @@ pub struct Parent {
     /// All of the parent is proven to be in the child's history.
     #[prost(bool, tag = "6")]
     pub(crate) is_prefix: bool,
+    /// A recovery has raised the revision from this one to `raised_to`. Both are zero if none is known.
+    #[prost(int64, tag = "7")]
+    pub(crate) raised_from: i64,
+    #[prost(int64, tag = "8")]
+    pub(crate) raised_to: i64,
 }
 
 impl Parent {
@@ -82,7 +87,16 @@ impl Parent {
         }
     }
 
-    /// The bytes that a restored member keeps until it starts its first timeline.
+    /// Adds to a member's `origin` that a recovery has raised its revision. The writer finds the parent timeline itself.
+    pub fn raised(origin: Option<Parent>, from: i64, to: i64) -> Parent {
+        Parent {
+            raised_from: from,
+            raised_to: to,
+            ..origin.unwrap_or_else(|| Parent::new(0, Cause::Recovered))
+        }
+    }
+
+    /// The bytes that a restored or recovered member keeps until it starts its first timeline.
     pub fn to_bytes(&self) -> Bytes {
         seal(self)
     }

@@ -115,7 +115,8 @@ pub trait Member {
         self.cluster()
     }
 
-    /// The timeline from which this cluster was restored, if the member knows.
+    /// The timeline from which this cluster was restored, and [how a recovery raised](Parent::raised) its revision,
+    /// if the member knows.
     fn restored_from(&self) -> Option<Parent>;
 
     /// The name of another member that encrypts the backup when it leads, and the ID of its key.

@@ -292,6 +292,9 @@ async fn new_manifest(
             None => Cause::Upgraded,
         };
         let parent = manifest.parent.insert(Parent::new(timeline.id, cause));
+        if let Some(origin) = member.restored_from().filter(|_| cause == Cause::Recovered) {
+            (parent.raised_from, parent.raised_to) = (origin.raised_from, origin.raised_to);
+        }
         let is_known_end = member
             .position()
             .is_some_and(|known| Some(known.tip) == timeline.tip());
@@ -315,7 +318,7 @@ async fn new_manifest(
             .flat_map(|it| &it.abandoned)
             .copied()
             .collect();
-    } else if let Some(parent) = member.restored_from() {
+    } else if let Some(parent) = member.restored_from().filter(|it| it.cause() == Cause::Restored) {
         // The parent may be unreadable, or in another archive. The timeline does not depend on it.
         let origin = Manifest::read(store, parent.timeline).await.ok().flatten();
         manifest.descend_from(parent.timeline, origin.as_ref(), true);

@@ -23,6 +23,7 @@ mod transfer;
 pub use keeper::{Backup, BackupOptions};
 pub use objects::{Archive, ArchiveError, Place};
 pub use quorate_archive::{Cause, Gap, Parent, Proof, Span, Timeline};
+pub(crate) use restore::record_raised_revision;
 pub use restore::{Fetched, Moment, MomentError, Observer, Recovery, fetch, next_saved_revision};
 pub use status::{
     Health, Saved, cause_names, delete_timeline, describe_gap, describe_parent, readable_timelines, redact,

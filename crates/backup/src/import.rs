@@ -152,6 +152,19 @@ pub struct Bump {
     pub mark_compacted: bool,
 }
 
+impl Bump {
+    /// The usual amount. It is a constant, so that members which restore the same state separately agree.
+    pub const AMOUNT: i64 = 1_000_000_000;
+
+    /// Raises the revision and compacts the earlier ones. With zero, it changes nothing.
+    pub fn by(revisions: i64) -> Bump {
+        Bump {
+            revisions,
+            mark_compacted: revisions > 0,
+        }
+    }
+}
+
 impl Snapshot {
     /// Opens a file and compares it with its checksum, unless that is to be skipped.
     ///

@@ -2,14 +2,17 @@
 //! reuses the revisions of writes that only the lost members had, and a client that has seen them misses the
 //! new writes.
 
+use std::cell::OnceCell;
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use quorate::recover::{RecoverError, Recovered, Recovery};
-use quorate::{StartError, StateMachine};
+use quorate::{Disk, StartError, StateMachine};
 use quorate_kv::{Alarm, AlarmAction, Command, Kv, Options};
 
 use crate::Bump;
+use crate::archive::record_raised_revision;
 use crate::import::MAX_REVISION;
 use crate::replay::Replay;
 
@@ -33,8 +36,10 @@ pub fn recover_and_bump(
 ) -> Result<(Recovered, i64), RecoverError> {
     let mut revision = 0;
     let mut is_too_large = false;
+    let opened = OnceCell::new();
     // This runs before anything changes. The rest of the log cannot use up the room above the maximum.
-    let open = |disk| {
+    let open = |disk: Arc<dyn Disk>| {
+        opened.get_or_init(|| disk.clone());
         let kv = Kv::open_verified(disk, Options::default())?;
         is_too_large = kv.revision() >= MAX_REVISION - bump.revisions;
         if is_too_large {
@@ -45,7 +50,7 @@ pub fn recover_and_bump(
     let recovered = recovery.run_checked_and_amend(dir, open, Some(Kv::in_memory), |kv| {
         let mut store = Replay(kv);
         // Ending sessions clears the alarms. Unlike in a restore, the member that they concern lives on.
-        let alarms = store.0.alarms();
+        let (alarms, former) = (store.0.alarms(), store.revision());
         store.bump(bump)?;
         for Alarm { member, kind } in alarms {
             let (action, kind) = (AlarmAction::Activate, Some(kind));
@@ -55,6 +60,8 @@ pub fn recover_and_bump(
         }
         store.flush()?;
         revision = store.revision();
+        let disk = opened.get().expect("the store was opened");
+        record_raised_revision(&**disk, former, revision)?;
         Ok(store.0.applied())
     });
     if is_too_large {

@@ -19,10 +19,7 @@ pub fn member_policy(policy: Rejoin) -> Rejoin {
 
 /// It always raises the revision, since reused revisions would make watchers miss changes.
 fn recover(dir: &Path, cluster: u64) -> Result<(), RecoverError> {
-    let bump = Bump {
-        revisions: 1_000_000_000,
-        mark_compacted: true,
-    };
+    let bump = Bump::by(Bump::AMOUNT);
     let (recovered, revision) = recover_and_bump(dir, Recovery::of(cluster).keep_members(true), bump)?;
     tracing::warn!(
         former_cluster = format!("{cluster:x}"),

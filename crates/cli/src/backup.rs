@@ -1,6 +1,7 @@
 //! `quorate backup` shows what an archive of `serve --backup-to` holds, and `quorate restore` makes a new
 //! cluster with the state of any moment in it.
 
+mod bump;
 mod keys;
 mod members;
 mod opened;
@@ -8,15 +9,15 @@ mod status;
 
 use chrono::SecondsFormat;
 use clap::{Args, Subcommand};
-use quorate_server::backup::archive::{Moment, Proof, Recovery};
-use quorate_server::backup::{Bump, Restored};
+use quorate_server::backup::Bump;
+use quorate_server::backup::archive::{Archive, Moment, MomentError, Proof, Recovery};
 
 use crate::args::{Output, values};
 use crate::client::Failure;
 use crate::scratch::Scratch;
 use crate::snapshot::args::{BumpArgs, FounderArgs};
 use crate::snapshot::condition::Condition;
-use crate::snapshot::{config_of, print_restored, show_progress};
+use crate::snapshot::{config_of, print_restored, report_bump, show_progress};
 use crate::{block_on, output};
 use keys::KeyArgs;
 pub use keys::TrustArgs;
@@ -110,8 +111,8 @@ Examples:
 Point-in-time recovery creates a new cluster. Run the command for every member with the same --at and the \
 same --initial-cluster.
 
-If clients watch keys or cache revisions, as Kubernetes does, use --bump-revision and --mark-compacted so \
-that they detect the rollback.
+The revision is raised above all in the backup and the history is compacted, so that clients notice the restore. \
+'quorate history --from URL --backup ID' still reads that history from the earlier timeline.
 
 S3 access is configured with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION, AWS_ENDPOINT and \
 AWS_CA_BUNDLE.")]
@@ -139,6 +140,25 @@ pub fn timeline(text: &str) -> Result<u64, &'static str> {
 
 fn refused(error: impl std::error::Error) -> Failure {
     Failure::refused(error.to_string())
+}
+
+/// `flag` is the command's option for the target.
+fn not_fetched(error: MomentError, flag: &str) -> Failure {
+    let MomentError::AfterEnd {
+        wanted,
+        until,
+        revision,
+    } = error
+    else {
+        return refused(error);
+    };
+    let (wanted, until) = (shown_exactly(wanted), shown_exactly(until));
+    Failure::refused(format!(
+        "the backup does not reach {wanted}\n\
+         Its latest restorable time is {until}.\n\
+         For its last state, use {flag} {revision}. If the backup is still running, try\n\
+         again in 15 seconds."
+    ))
 }
 
 /// Parses a revision or a time. A relative time is not accepted, since it could restore another state on each member.
@@ -178,8 +198,9 @@ pub fn run(command: BackupCommand) -> Result<(), Failure> {
 
 async fn verify(args: MomentArgs) -> Result<(), Failure> {
     let scratch = Scratch::temporary()?;
-    let member = FounderArgs::scratch(scratch.0.join("data"));
-    let (made, proof) = restored(args, &member, &scratch, Bump::default(), true).await?;
+    let config = config_of(&FounderArgs::scratch(scratch.0.join("data")))?;
+    let recovery = fetch(&args, &args.trust.open(&args.from)?, &scratch, true).await?;
+    let (made, proof) = recovery.restore(&config, Bump::default()).map_err(refused)?;
     let (revision, proof) = (made.revision, describe_proof(&proof));
     output::print(format!("The backup can be restored: it gives revision {revision}.\n{proof}").as_bytes());
     Ok(())
@@ -221,31 +242,35 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         ));
     }
     let scratch = Scratch::in_data_dir(&args.member.data_dir())?;
-    let (bump, compares_hashes) = (args.bump.into(), !args.skip_hash_check);
-    let (made, proof) = restored(args.moment, &args.member, &scratch, bump, compares_hashes).await?;
+    let config = config_of(&args.member)?;
+    let archive = args.moment.trust.open(&args.moment.from)?;
+    let recovery = fetch(&args.moment, &archive, &scratch, !args.skip_hash_check).await?;
+    let bump = match args.bump.bump_revision {
+        Some(_) => args.bump.into(),
+        None => bump::above_archive(&archive, recovery.first_revision, config.members.len()).await?,
+    };
+    let (made, proof) = recovery.restore(&config, bump).map_err(refused)?;
     eprint!("{}", describe_proof(&proof));
+    report_bump(bump);
     print_restored(&args.member, made)
 }
 
-/// Makes the data directory.
-async fn restored(
-    args: MomentArgs,
-    member: &FounderArgs,
+/// Downloads the state.
+async fn fetch(
+    args: &MomentArgs,
+    archive: &Archive,
     scratch: &Scratch,
-    bump: Bump,
     compares_hashes: bool,
-) -> Result<(Restored, Proof), Failure> {
-    let config = config_of(member)?;
-    let archive = args.trust.open(&args.from)?;
+) -> Result<Recovery, Failure> {
     let (moment, copy) = (args.at.unwrap_or(Moment::Latest), scratch.0.join("snapshot.db"));
-    let recovery = Recovery::fetch(&archive, args.backup, moment, compares_hashes, &copy).await;
-    let mut recovery = recovery.map_err(refused)?;
-    report_choice(&mut recovery, moment);
-    recovery.restore(&config, bump).map_err(refused)
+    let recovery = Recovery::fetch(archive, args.backup, moment, compares_hashes, &copy).await;
+    let mut recovery = recovery.map_err(|error| not_fetched(error, "--at"))?;
+    report_choice(&mut recovery);
+    Ok(recovery)
 }
 
 /// Says what is about to be restored if that is not obvious, and turns on the display of progress.
-fn report_choice(recovery: &mut Recovery, moment: Moment) {
+fn report_choice(recovery: &mut Recovery) {
     if recovery.was_chosen {
         eprintln!("Using timeline {:016x}.", recovery.timeline);
     }
@@ -253,12 +278,6 @@ fn report_choice(recovery: &mut Recovery, moment: Moment) {
         eprintln!(
             "Timeline {timeline:016x} is not encrypted, so it is left out. --allow-unencrypted includes it."
         );
-    }
-    if let Moment::Time(wanted) = moment
-        && wanted > recovery.fetched.until
-    {
-        let until = shown(recovery.fetched.until);
-        eprintln!("The backup ends at {until}. Any later changes are missing.");
     }
     show_progress(&mut recovery.fetched.snapshot);
 }

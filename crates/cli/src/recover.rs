@@ -89,7 +89,7 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
     );
     tracing::warn!(
         "the new cluster reuses the revisions of lost writes, so clients that resume a watch may miss \
-         changes: restart them. `quorate recover --bump-revision N --mark-compacted` avoids this"
+         changes: restart them. `quorate recover` avoids this"
     );
     if let Some(location) = witness_to_retire(dir) {
         tracing::warn!("{}", witness_step(&location));
@@ -207,16 +207,19 @@ fn shown(dir: &Path, remains: &Remains, revision: i64, keeps_members: bool) -> S
     )
 }
 
-fn planned_bump(bump: Bump) -> String {
+/// What the bump means for clients and for the history.
+pub fn planned_bump(bump: Bump) -> String {
     if bump.revisions == 0 {
         return "\nWarning: the new cluster will reuse the revisions of lost writes, so a client\n\
-                that resumes a watch can miss changes without an error. To prevent that, add\n  \
-                --bump-revision 1000000000 --mark-compacted\n\n"
+                that resumes a watch can miss changes without an error. To prevent that, leave\n\
+                out --bump-revision 0.\n\n"
             .to_owned();
     }
     format!(
         "\nThe revision will be raised by {}.\n\
-         Watchers must then read again, and all ZooKeeper and Consul sessions end.\n\n",
+         Watchers must then read again, and all ZooKeeper and Consul sessions end.\n\
+         Earlier revisions will be compacted. If you need them and have no backup, copy\n\
+         the data directory first.\n\n",
         bump.revisions
     )
 }

@@ -5,22 +5,24 @@ mod store;
 #[cfg(test)]
 mod tests;
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 use std::io::{self, BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate::files::STORE_FILES;
-use quorate::recover::witness_to_retire;
+use quorate::recover::{self, Recovery, witness_to_retire};
 use quorate::salvage::{self, Report, SET_ASIDE, SalvageError, Salvaged};
 use quorate_kv::StoreLoss;
+use quorate_server::backup::{Bump, recover_and_bump};
 
 use crate::admin::doctor;
 use crate::args::cluster_id;
 use crate::client::Failure;
 use crate::data_dir::{DataDirError, Layout};
 use crate::flags::Program;
-use crate::recover::witness_step;
+use crate::recover::{planned_bump, witness_step};
+use crate::snapshot::args::BumpArgs;
 use crate::{debug_log, output};
 use store::IntactPart;
 
@@ -37,6 +39,8 @@ Keeps the store and the intact log entries that follow it, as far as they are re
 Stop the server first. The command shows what is lost and asks you to confirm with \
 the cluster ID.
 
+If anything may be lost, the revision is raised and the history is compacted, so that clients notice.
+
 The result is a new single-member cluster. If other members are healthy, let this one rejoin instead.")]
 pub struct SalvageArgs {
     /// Data directory of the damaged member
@@ -48,21 +52,43 @@ pub struct SalvageArgs {
     /// Skip the prompt by giving the current cluster ID, in hexadecimal
     #[arg(long, value_name = "CLUSTER_ID", value_parser = cluster_id)]
     pub confirm: Option<u64>,
+    #[command(flatten)]
+    #[allow(missing_docs)]
+    pub bump: BumpArgs,
 }
 
 /// Runs the command.
 pub fn run(args: &SalvageArgs) -> Result<(), Failure> {
     let dir = &node_dir(&args.data_dir)?;
-    let failed = |error: SalvageError| Failure::refused(format!("salvage: {}: {error}", dir.display()));
+    let unfinished = |why: &dyn Display| {
+        Failure::refused(format!(
+            "salvage: the data is salvaged, but its revision is not raised yet: {why}. Finish with\n  \
+             quorate recover --data-dir {}",
+            output::shell_word(&args.data_dir)
+        ))
+    };
+    let failed = |error: SalvageError| match error {
+        SalvageError::NotNeeded if recover::is_interrupted(dir) => unfinished(&"the command was interrupted"),
+        error => Failure::refused(format!("salvage: {}: {error}", dir.display())),
+    };
     let mut part = IntactPart::default();
     let report = salvage::inspect_with(dir, store::open_verified, Some(&mut part)).map_err(failed)?;
     let loss = part.loss(&report);
     output::print(shown(&report, &loss).as_bytes());
+    let bump = bump_for(args.bump, &report, &loss);
+    if let Some(bump) = bump {
+        output::print(planned_bump(bump).trim_start().as_bytes());
+    }
     if args.dry_run {
         output::print(b"Dry run: nothing was changed.\n");
         return Ok(());
     }
     let confirmed = args.confirm.map_or_else(|| ask(report.cluster), Ok)?;
+    let raises = |bump: &Bump| *bump != Bump::default();
+    if confirmed == report.cluster && bump.as_ref().is_some_and(raises) {
+        // Otherwise the member could start after an interruption between the two steps.
+        recover::require(dir, confirmed).map_err(|error| failed(error.into()))?;
+    }
     let salvaged = salvage::salvage_with(
         dir,
         confirmed,
@@ -71,7 +97,7 @@ pub fn run(args: &SalvageArgs) -> Result<(), Failure> {
         Some(&mut part),
     );
     let Salvaged {
-        cluster,
+        mut cluster,
         report: kept,
         ..
     } = salvaged.map_err(failed)?;
@@ -79,11 +105,27 @@ pub fn run(args: &SalvageArgs) -> Result<(), Failure> {
         output::print(b"The damage has changed meanwhile:\n");
         output::print(shown(&kept, &part.loss(&kept)).as_bytes());
     }
-    output::print(done(&args.data_dir, cluster, &kept, &part.loss(&kept)).as_bytes());
+    let mut raised_to = None;
+    let bump = bump.or_else(|| bump_for(args.bump, &kept, &part.loss(&kept)));
+    if let Some(bump) = bump.filter(raises) {
+        let (recovered, revision) =
+            recover_and_bump(dir, Recovery::of(cluster), bump).map_err(|error| unfinished(&error))?;
+        (cluster, raised_to) = (recovered.cluster, (bump.revisions > 0).then_some(revision));
+    }
+    output::print(done(cluster, raised_to).as_bytes());
     if let Some(location) = witness_to_retire(dir) {
         output::print(format!("\n{}", doctor::paragraph("", &witness_step(&location))).as_bytes());
     }
     Ok(())
+}
+
+/// `None` if clients have nothing to notice, and no amount was given. Other members may have had later writes.
+fn bump_for(args: BumpArgs, report: &Report, loss: &StoreLoss) -> Option<Bump> {
+    let is_complete = report.lost().is_none()
+        && !report.may_continue
+        && *loss == StoreLoss::default()
+        && report.membership.members.len() <= 1;
+    (!is_complete || args.bump_revision.is_some()).then(|| args.into())
 }
 
 /// The directory with the member's files. Without an `identity` file, both layouts look empty.
@@ -178,19 +220,15 @@ fn ask(cluster: u64) -> Result<u64, Failure> {
         .ok_or_else(|| Failure::refused("salvage: not confirmed; nothing was changed"))
 }
 
-fn done(dir: &Path, cluster: u64, report: &Report, loss: &StoreLoss) -> String {
+fn done(cluster: u64, raised_to: Option<i64>) -> String {
     let mut text = format!(
         "Done: this member now forms cluster {cluster:x}.\n\
          The damaged files are kept as {SET_ASIDE}*. Start the member as usual.\n"
     );
-    if report.lost().is_some() || report.may_continue || loss.history {
-        let dir = output::shell_word(dir);
-        let _ = write!(
+    if let Some(revision) = raised_to {
+        let _ = writeln!(
             text,
-            "\nClients that watch or cache keys will not notice what was lost.\n\
-             Restart them, or run this before you start the member:\n  \
-             quorate recover --data-dir {dir} \\\n    \
-             --bump-revision 1000000000 --mark-compacted\n"
+            "Its revision was raised to {revision}; earlier ones are compacted."
         );
     }
     text

@@ -169,6 +169,7 @@ async fn a_damaged_log_is_refused_with_file_offset_and_remedy() {
             &file,
             "Kept:",
             "the end of the log is damaged",
+            "will be raised by 1000000000",
             "nothing was changed",
         ],
     );
@@ -194,6 +195,8 @@ async fn a_damaged_log_is_refused_with_file_offset_and_remedy() {
         get(&server, "k24").await.as_deref(),
         Some(&b"the-value-number-0024"[..])
     );
+    let header = common::wait_for("a status", async || server.status().await?.header).await;
+    assert!(header.revision > 1_000_000_000, "{header:?}");
 }
 
 #[tokio::test]

@@ -3,7 +3,9 @@
 use std::fs;
 use std::path::Path;
 
-use crate::common::{Cluster, Server, ends, quorate, quorate_ok, quorate_until_ok, refuses, says, single};
+use crate::common::{
+    Cluster, Server, ends, quorate, quorate_ok, quorate_until_ok, refuses, says, single, wait_for,
+};
 
 /// The middle of a long value is in a block that a start does not read.
 const MARK: &str = "<the middle of the value>";
@@ -14,6 +16,12 @@ async fn put(server: &Server, key: &str, value: &str) {
 
 async fn get(server: &Server, key: &str) -> String {
     quorate_until_ok(&["get", key, "--endpoints", &server.url()]).await
+}
+
+async fn revision(server: &Server) -> i64 {
+    wait_for("a status", async || server.status().await?.header)
+        .await
+        .revision
 }
 
 fn flip_mark(store: &Path) {
@@ -55,7 +63,7 @@ async fn no_recovery_begins_with_a_damaged_store() {
         for options in [
             &["--dry-run"][..],
             &["--confirm", id],
-            &["--confirm", id, "--bump-revision=10", "--mark-compacted"],
+            &["--confirm", id, "--bump-revision=0"],
         ] {
             ends(&quorate(&[&recover[..], options].concat(), None), 1, &remedy);
         }
@@ -86,6 +94,10 @@ async fn no_recovery_begins_with_a_damaged_store() {
     salvage(&data);
     survivor.start_and_serve().await;
     says(&get(survivor, "marked").await, &[MARK]);
+    assert!(
+        revision(survivor).await > 1_000_000_000,
+        "the others may have had more"
+    );
 }
 
 #[tokio::test]
@@ -99,6 +111,7 @@ async fn a_salvage_replaces_a_lost_identity_in_both_layouts() {
     says(&salvage(&data), &["`identity` is corrupt", "Lost:    nothing"]);
     server.start_and_serve().await;
     says(&get(&server, "k").await, &["kept"]);
+    assert_eq!(revision(&server).await, 2, "nothing was lost");
     server.kill();
 
     let moved = data.with_extension("moved");
@@ -110,4 +123,27 @@ async fn a_salvage_replaces_a_lost_identity_in_both_layouts() {
     says(&salvage(&data), &["`identity` is missing", "Lost:    nothing"]);
     server.start_and_serve().await;
     says(&get(&server, "k").await, &["kept"]);
+}
+
+#[tokio::test]
+async fn no_member_starts_on_salvaged_data_until_its_revision_is_raised() {
+    let mut server = single("salvage-unfinished", &[]).await;
+    put(&server, "k", "kept").await;
+    server.kill();
+    let data_dir = format!("--data-dir={}", server.data_dir.display());
+    fs::write(server.data_dir.join("identity"), [0; 300]).unwrap();
+    let confirmed = |command: &str, more: &[&str]| {
+        let shown = quorate_ok(&[command, &data_dir, "--dry-run"]);
+        let args = [command, &data_dir, "--confirm", cluster_in(&shown)];
+        quorate(&[&args[..], more].concat(), None)
+    };
+    // This amount makes the second step fail.
+    let too_much = format!("--bump-revision={}", (1_i64 << 62) - 1);
+    ends(&confirmed("salvage", &[&too_much]), 1, &["quorate recover"]);
+    refuses(server.flags(), 1, &["run the recovery again"]).await;
+    ends(&quorate(&["salvage", &data_dir], None), 1, &["quorate recover"]);
+    ends(&confirmed("recover", &[]), 0, &[]);
+    server.start_and_serve().await;
+    says(&get(&server, "k").await, &["kept"]);
+    assert_eq!(revision(&server).await, 1_000_000_002);
 }

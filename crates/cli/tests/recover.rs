@@ -1,6 +1,8 @@
 //! The majority is lost for good. One survivor becomes a cluster of its own, but only on purpose, and grows
 //! again.
 
+mod backups;
+
 use crate::common;
 
 use std::fs;
@@ -58,7 +60,6 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
         (&[], 2, "cannot ask for confirmation"),
         (&["--confirm", "1234"], 1, "not confirmed"),
         (&["--confirm", "yes"], 2, "hexadecimal"),
-        (&["--bump-revision", "5"], 2, "--mark-compacted"),
     ] {
         let args = [&["recover", "--data-dir", &dir], args].concat();
         let (code, said) = text(&quorate(&args, Some(b"yes\n")));
@@ -73,7 +74,7 @@ async fn one_survivor_of_three_becomes_a_cluster_that_grows_again() {
         "n1",
         "n2",
         "permanently lost",
-        "--bump-revision 1000000000 --mark-compacted",
+        "will be raised by 1000000000",
         "is committed up to at least",
         "its last entry has term ",
         &format!("of cluster {old_cluster}\n"),
@@ -187,14 +188,7 @@ async fn a_raised_revision_tells_a_resumed_watcher_that_writes_were_lost() {
     cluster.servers.truncate(1);
 
     let dir = cluster.servers[0].data_dir.display().to_string();
-    let recover = [
-        "recover",
-        "--data-dir",
-        &dir,
-        "--confirm",
-        &old_cluster,
-        "--mark-compacted",
-    ];
+    let recover = ["recover", "--data-dir", &dir, "--confirm", &old_cluster];
     let identity = || fs::read(format!("{dir}/identity")).expect("an identity");
     let before = identity();
     let too_much = format!("--bump-revision={}", (1_i64 << 62) - 1);

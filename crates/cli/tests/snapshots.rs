@@ -163,14 +163,9 @@ fn a_snapshot_that_cannot_be_used_is_refused_and_nothing_is_restored() {
         (&["snapshot", "status", "absent.db"], 1, "No such file"),
         (&["snapshot", "verify", file], 1, "not an etcd database"),
         (
-            &[&restore[..], &["--bump-revision", "5"]].concat(),
+            &[&restore[..], &["--bump-revision=-5"]].concat(),
             2,
-            "--mark-compacted",
-        ),
-        (
-            &["restore", "--from", "absent", "--bump-revision", "5"],
-            2,
-            "--mark-compacted",
+            "--bump-revision",
         ),
         (&["import", "--from-etcd", "absent", &target], 1, "No such file"),
         (

@@ -221,6 +221,6 @@ fn a_conditional_restore_needs_the_file_and_an_empty_directory() {
     says(&restore(), &["Not restoring"]);
     assert!(!data.exists());
     fs::write(&request, "").unwrap();
-    says(&restore(), &["now has revision 12"]);
+    says(&restore(), &["now has revision 1000000012"]);
     says(&restore(), &["Not restoring", "already has"]);
 }

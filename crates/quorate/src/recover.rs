@@ -57,7 +57,7 @@ use crate::group::membership::Membership;
 use crate::opened::{open_log, random, unusable};
 use crate::start::open_directory;
 pub(crate) use amend::check_finished;
-pub use amend::is_interrupted;
+pub use amend::{is_interrupted, require};
 pub use catalog::{CatalogRecoveryError, RecoveredCatalog, recover_catalog, recover_catalog_on};
 use former_log::{Empty, Replayable};
 pub use former_witness::witness_to_retire;

@@ -20,8 +20,8 @@ use crate::NodeConfigSource;
 use crate::replay::Replay;
 use crate::{Bump, Restored, Snapshot, SnapshotError};
 
-/// The file in a restored data directory that names the timeline it came from. An interrupted restore
-/// removes it as a part of the store.
+/// The file in a data directory that names the timeline it was restored from, and the revisions that a recovery
+/// has skipped. An interrupted restore removes it as a part of the store.
 const ORIGIN: &str = "store.origin";
 
 /// The state to restore.
@@ -55,6 +55,16 @@ pub enum MomentError {
     /// The copy of it.
     #[error("cannot copy the snapshot: {0}")]
     Copy(#[from] io::Error),
+    /// The time is after the end of the timeline, so the cluster may have had a later state than the archive.
+    #[error("the backup does not reach that time: it ends with revision {revision}")]
+    AfterEnd {
+        /// The target, in milliseconds since 1970.
+        wanted: u64,
+        /// The latest time that can be restored.
+        until: u64,
+        /// The last revision.
+        revision: i64,
+    },
 }
 
 /// Like [`Recovery::fetch`], for a caller that does not need the proof.
@@ -201,6 +211,16 @@ impl Recovery {
             None => Plan::new(chosen, target).map_err(ArchiveError::of)?,
         };
 
+        if let Moment::Time(wanted) = moment
+            && wanted > plan.complete_until()
+        {
+            return Err(MomentError::AfterEnd {
+                wanted,
+                until: plan.complete_until(),
+                revision: plan.last_revision(),
+            });
+        }
+
         // The entries may not fit in memory. They wait in a file without a name.
         let mut spool = BufWriter::new(create(copy)?);
         fs::remove_file(copy)?;
@@ -239,7 +259,7 @@ impl Recovery {
                 super::key_record::write(disk)?;
             }
             forget_history(&mut store.0)?;
-            replace_file(disk, ORIGIN, &format!("{ORIGIN}.new"), &origin.to_bytes())
+            write_origin(disk, &origin)
         };
         let fetched = Fetched {
             snapshot: snapshot.followed_by_archive(Box::new(apply)),
@@ -353,6 +373,15 @@ fn forget_history(kv: &mut Kv) -> io::Result<()> {
         );
     }
     Ok(())
+}
+
+/// Records that a recovery has raised the revision, so that the skipped revisions are no gap in the backup.
+pub(crate) fn record_raised_revision(disk: &dyn Disk, from: i64, to: i64) -> io::Result<()> {
+    write_origin(disk, &Parent::raised(read_origin(disk), from, to))
+}
+
+fn write_origin(disk: &dyn Disk, origin: &Parent) -> io::Result<()> {
+    replace_file(disk, ORIGIN, &format!("{ORIGIN}.new"), &origin.to_bytes())
 }
 
 /// The timeline that this data directory was restored from. It only labels the next timeline, so a member

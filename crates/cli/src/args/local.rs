@@ -79,8 +79,7 @@ pub enum DebugCommand {
 #[command(after_help = "\
 Examples:
   quorate recover --data-dir n1.data --dry-run
-  quorate recover --data-dir n1.data \\
-    --bump-revision 1000000000 --mark-compacted
+  quorate recover --data-dir n1.data --keep-members
 
 Turns the data directory of a surviving member into a new single-member cluster. Stop the server first. \
 The command shows what the directory contains and asks you to confirm with the cluster ID.
@@ -88,8 +87,8 @@ The command shows what the directory contains and asks you to confirm with the c
 Writes that are missing from this member's log are lost permanently, even if they were acknowledged. Without \
 --keep-members, the other members must be added again with empty data directories.
 
-If clients watch keys or cache revisions, as Kubernetes does, use --bump-revision and --mark-compacted. \
-Otherwise the new cluster reuses the revisions of lost writes, and those clients miss changes without an error.")]
+The revision is raised and the history is compacted, so that clients notice the loss. If you need that history \
+and have no backup, copy the directory first.")]
 pub struct RecoverArgs {
     /// Data directory of a surviving member
     #[arg(long, value_name = "DIR")]

@@ -9,7 +9,7 @@ use quorate_kv::{Kv, Options};
 use quorate_server::backup::archive::{Archive, Moment, Observer, Proof, Recovery, next_saved_revision};
 use quorate_server::backup::{Bump, NodeConfigSource};
 
-use super::{describe_proof, refused, report_choice};
+use super::{describe_proof, not_fetched, refused, report_choice};
 use crate::client::Failure;
 use crate::scratch::Scratch;
 use crate::snapshot::args::FounderArgs;
@@ -70,8 +70,8 @@ impl Opened {
         let config = config_of(&FounderArgs::scratch(dir.0.join("data")))?;
         let copy = dir.0.join("snapshot.db");
         let recovery = Recovery::fetch_observed(archive, timeline, moment, true, &copy, observer).await;
-        let mut recovery = recovery.map_err(refused)?;
-        report_choice(&mut recovery, moment);
+        let mut recovery = recovery.map_err(|error| not_fetched(error, "--to"))?;
+        report_choice(&mut recovery);
         let (timeline, first_revision) = (recovery.timeline, recovery.first_revision);
         let until = recovery.fetched.until;
         let (_, proof) = recovery.restore(&config, Bump::default()).map_err(refused)?;

@@ -37,8 +37,8 @@ Examples:
 A restore creates a new cluster. Run it for every member with the same file and the same \
 --initial-cluster. Snapshots from etcd 3.4 to 3.7 are also accepted.
 
-If clients watch keys or cache revisions, as Kubernetes does, use --bump-revision and --mark-compacted so \
-that they detect the rollback.")]
+The revision is raised and the history is compacted, so that clients notice the restore. If clients have used an \
+earlier restore of this data, give a larger --bump-revision than it had.")]
     Restore(RestoreArgs),
 }
 
@@ -103,20 +103,20 @@ pub struct RestoreArgs {
 /// How the new cluster shows its clients that the state is an earlier one.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct BumpArgs {
-    /// Add this amount to the restored revision
-    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(i64).range(0..1 << 62), requires = "mark_compacted")]
-    pub bump_revision: i64,
-    /// Mark all earlier revisions as compacted, so that watchers detect the restore
-    #[arg(long, requires = "bump_revision")]
+    /// Raise the revision by this amount, compact the history and end ZooKeeper and Consul sessions. 0 does none of
+    /// that, so clients that keep running can miss changes [default: 1000000000]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(i64).range(0..1 << 62))]
+    pub bump_revision: Option<i64>,
+    /// Compact the history and end the sessions even with --bump-revision 0
+    #[arg(long)]
     pub mark_compacted: bool,
 }
 
 impl From<BumpArgs> for Bump {
     fn from(args: BumpArgs) -> Bump {
-        Bump {
-            revisions: args.bump_revision,
-            mark_compacted: args.mark_compacted,
-        }
+        let mut bump = Bump::by(args.bump_revision.unwrap_or(Bump::AMOUNT));
+        bump.mark_compacted |= args.mark_compacted;
+        bump
     }
 }
 

@@ -209,7 +209,19 @@ fn restore(args: RestoreArgs) -> Result<(), Failure> {
     }
     let made = make(source, &args.member, args.bump.into());
     let made = made.map_err(|failure| failure.or_in_etcdctl(1))?;
+    report_bump(args.bump.into());
     print_restored(&args.member, made)
+}
+
+/// Explains the revision of a restored member, and how to get the history before it.
+pub fn report_bump(bump: Bump) {
+    if bump.revisions > 0 {
+        eprintln!(
+            "Raised the revision by {} and compacted the history, so that clients\n\
+             notice the restore. To read the history, restore a copy with --bump-revision 0.",
+            bump.revisions
+        );
+    }
 }
 
 /// `quorate import`

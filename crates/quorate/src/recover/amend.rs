@@ -18,6 +18,7 @@ use quorate_wal::Wal;
 
 use crate::backup::{flush, replay};
 use crate::error::StartError;
+use crate::start::open_directory;
 
 /// Contains the ID of the cluster that is being recovered, in little-endian order.
 const MARKER: &str = "quorate-recovering";
@@ -45,6 +46,17 @@ pub(super) fn interrupted(disk: &dyn Disk, dir: &Path) -> Result<Option<Interrup
 /// Whether a recovery of this directory has begun and must be run again before a node can start.
 pub fn is_interrupted(dir: &Path) -> bool {
     fs::exists(&dir.join(MARKER))
+}
+
+/// Keeps nodes from starting on a directory of `cluster` until a recovery has finished there. This is for a caller
+/// that has to [salvage](crate::salvage) the directory before it can amend the state.
+///
+/// # Errors
+/// If the directory is in use or cannot be written.
+#[doc(hidden)]
+pub fn require(dir: &Path, cluster: u64) -> Result<(), StartError> {
+    let (disk, _lock) = open_directory(dir)?;
+    mark(&*disk, cluster).map_err(super::cannot_write(dir))
 }
 
 /// Refuses a directory whose recovery has not finished.

@@ -5,10 +5,10 @@ use std::path::{Path, PathBuf};
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::ServerConfig;
-use quorate_server::backup::Bump;
 use quorate_server::backup::archive::{
     Archive, Cause, Moment, Proof, Recovery, Timeline, delete_timeline, timelines,
 };
+use quorate_server::backup::{Bump, recover_with_bump};
 
 use crate::archive::{archived, fails_again, failures, now, saved};
 use crate::gateway::metric_if_there;
@@ -88,6 +88,11 @@ impl Site {
         timelines(&self.open()).await.expect("readable")
     }
 
+    /// The latest time that the only timeline can restore.
+    async fn latest_time(&self) -> u64 {
+        self.timelines().await[0].spans()[0].complete_until
+    }
+
     async fn restore_to(
         &self,
         config: &ServerConfig,
@@ -157,7 +162,7 @@ async fn check_fork(revive: impl FnOnce(&Path), cause: Cause) {
     site.session("original", "common", 5).await;
     copy_files(&site.dir("original"), &site.dir("copy"));
     site.session("original", "lost", 6).await;
-    let before_fork = now();
+    let before_fork = site.latest_time().await;
     revive(&site.dir("copy"));
     site.session("copy", "new", 12).await;
 
@@ -207,7 +212,7 @@ async fn a_cluster_that_is_rolled_back_starts_a_timeline() {
 async fn a_restored_cluster_names_its_parent_and_can_be_restored_in_turn() {
     let site = Site::new();
     site.session("original", "common", 5).await;
-    let first = now();
+    let first = site.latest_time().await;
     let bump = Bump {
         revisions: 1000,
         mark_compacted: true,
@@ -416,6 +421,23 @@ async fn a_recovery_does_not_hide_a_gap() {
         panic!("two timelines")
     };
     assert_eq!((new.gaps()[0].after, new.gaps()[0].before), (3, Some(43)));
+}
+
+#[tokio::test]
+async fn a_raised_revision_is_a_gap_only_if_a_write_was_not_archived() {
+    for unarchived in [0, 1] {
+        let site = Site::new();
+        site.session("data", "common", 2).await;
+        let one = One::start_with(|config| config.data_dir = site.dir("data")).await;
+        put_keys(&one, "unarchived", unarchived, "v").await;
+        stop(one).await;
+        recover_with_bump(&site.dir("data"), 77, Bump::by(1000)).expect("recovered");
+        site.session("data", "new", 0).await;
+        let [old, new] = &site.timelines().await[..] else {
+            panic!("two timelines")
+        };
+        assert_eq!((old.gaps().len(), new.gaps().len()), (0, unarchived));
+    }
 }
 
 #[tokio::test]
