@@ -1,5 +1,6 @@
 //! `quorate history` and `quorate revert` against real servers.
 
+mod ancestry;
 mod backup;
 mod interrupted;
 

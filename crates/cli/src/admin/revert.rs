@@ -1,6 +1,7 @@
 //! `quorate revert`: previews, confirms and writes the revert of a prefix. A member does the work for the live
 //! history; for a backup, this process runs the same engine.
 
+mod ancestry;
 mod backup;
 mod report;
 
@@ -29,6 +30,8 @@ pub use report::CommandLine;
 const ATTEMPTS: usize = 10;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
+const ALLOW_OTHER_CLUSTER: &str = "--allow-other-cluster";
+
 /// `quorate revert`
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -56,6 +59,9 @@ pub struct Args {
     to: Moment,
     #[command(flatten)]
     source: Source,
+    /// Accept a backup that is not from this cluster or its ancestors
+    #[arg(long, requires = "from")]
+    allow_other_cluster: bool,
     /// Show the difference and write nothing
     #[arg(long)]
     dry_run: bool,
@@ -67,6 +73,14 @@ pub struct Args {
     resume: Option<i64>,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+impl Args {
+    /// The command that repeats a revert with these options, from `source`.
+    fn command_line(&self, prefix: &[u8], to: i64, source: &Source) -> CommandLine {
+        let command = CommandLine::new(prefix, to, source, &self.client);
+        command.with(self.allow_other_cluster.then_some(ALLOW_OTHER_CLUSTER))
+    }
 }
 
 fn target(text: &str) -> Result<Moment, &'static str> {
@@ -112,7 +126,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let backup = match args.source.from.as_deref().zip(scratch.as_ref()) {
         Some((location, scratch)) => {
             let archive = args.source.trust.open(location)?;
-            Some(FromBackup::open(&cluster, &prefix, scratch, &archive, args.source.backup, args.to).await?)
+            Some(FromBackup::open(&cluster, &prefix, scratch, &archive, &args).await?)
         }
         None => None,
     };
@@ -192,7 +206,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         confirm()?;
     }
 
-    let command = CommandLine::new(&prefix, preview.to_revision, &args.source, &args.client);
+    let command = args.command_line(&prefix, preview.to_revision, &args.source);
     let resume = command.resuming(preview.preview_revision).format("  ");
     if !preview.atomic {
         // This also covers an end that leaves no time to print anything.
@@ -209,7 +223,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         apply(&cluster, backup.as_ref(), &request)
             .await
             .map_err(|mut failure| {
-                if let Some(hint) = hint_after(&failure.message, &request, &args.source, &args.client) {
+                if let Some(hint) = hint_after(&failure.message, &request, &args) {
                     failure.message += &format!("\n{}", hint.trim_end());
                 }
                 failure
@@ -316,16 +330,16 @@ fn unfinished(resume: &str) -> String {
 }
 
 /// The command that can finish a revert after this error, if there is one.
-fn hint_after(error: &str, request: &RevertRequest, source: &Source, client: &ClientArgs) -> Option<String> {
+fn hint_after(error: &str, request: &RevertRequest, args: &Args) -> Option<String> {
     if error.contains(&Refusal::NotAtomic.to_string()) {
         return None;
     }
-    let (mut source, is_preview_compacted) = (source.clone(), error.contains(PREVIEW_COMPACTED));
+    let (mut source, is_preview_compacted) = (args.source.clone(), error.contains(PREVIEW_COMPACTED));
     // A live target is not later than its preview, so it is compacted in both cases.
     if is_preview_compacted || error.contains(TARGET_COMPACTED) {
         source.from.get_or_insert_with(|| "BACKUP".to_owned());
     }
-    let command = CommandLine::new(&request.prefix, request.to_revision, &source, client);
+    let command = args.command_line(&request.prefix, request.to_revision, &source);
     Some(if is_preview_compacted {
         format!(
             "The revert may be incomplete. To start a new one, run:\n{}",
@@ -388,7 +402,7 @@ mod tests {
             preview_revision: 9,
             atomic: false,
         };
-        let hint = |error: &str| hint_after(error, &request, &args.source, &args.client);
+        let hint = |error: &str| hint_after(error, &request, &args);
         for (error, options) in [
             ("etcdserver: no leader", "--to 5 --resume 9 --endpoints"),
             (TARGET_COMPACTED, "--to 5 --resume 9 --from BACKUP"),

@@ -22,8 +22,6 @@ pub struct Opened {
     /// The revision of the moment. It is earlier than the store's if the backup has it only in the history of a
     /// later state, and may then be compacted.
     pub revision: i64,
-    /// The backup has every change until this time.
-    pub until: u64,
     /// The timeline that it is from.
     pub timeline: u64,
     /// The revision of the snapshot that it was built from.
@@ -73,7 +71,6 @@ impl Opened {
         let mut recovery = recovery.map_err(|error| not_fetched(error, "--to"))?;
         report_choice(&mut recovery);
         let (timeline, first_revision) = (recovery.timeline, recovery.first_revision);
-        let until = recovery.fetched.until;
         let (_, proof) = recovery.restore(&config, Bump::default()).map_err(refused)?;
         let node = config.node_config();
         let disk = Arc::new(DirDisk::open(node.data_dir).map_err(refused)?);
@@ -81,7 +78,6 @@ impl Opened {
         Ok(Opened {
             revision: wanted.filter(|_| next.is_some()).unwrap_or(kv.revision()),
             kv,
-            until,
             timeline,
             first_revision,
             proof,

@@ -13,11 +13,12 @@ use quorate_admin::history::{Check, CheckRequest, DetailedPreview, KeysRequest, 
 use quorate_admin::{Blob, Millis};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_replica::revert::{self, Backend, Content, Pair, Refusal};
-use quorate_server::backup::archive::{Archive, Moment, Observer};
+use quorate_server::backup::archive::{Archive, Observer};
 use tonic::Code;
 
+use super::{Args, ancestry};
 use crate::admin::call;
-use crate::backup::{Opened, shown_exactly};
+use crate::backup::Opened;
 use crate::client::keys::kv;
 use crate::client::progress::Progress;
 use crate::client::{Call, Cluster, Failure};
@@ -36,9 +37,9 @@ impl FromBackup {
         prefix: &Blob,
         scratch: &Scratch,
         archive: &Archive,
-        timeline: Option<u64>,
-        moment: Moment,
+        args: &Args,
     ) -> Result<FromBackup, Failure> {
+        let (timeline, moment) = (args.source.backup, args.to);
         // A wrong endpoint or a missing permission should show before a long download.
         current_revision(cluster, prefix).await?;
         let last_time = Arc::new(AtomicU64::new(0));
@@ -48,15 +49,8 @@ impl FromBackup {
             Ok(())
         });
         let state = Opened::restore(scratch, archive, timeline, moment, Some(observer)).await?;
-        if let Moment::Time(time) = moment
-            && time > state.until
-        {
-            let (time, until, last) = (shown_exactly(time), shown_exactly(state.until), state.revision);
-            return Err(Failure::refused(format!(
-                "the backup does not reach {time}\nIt ends at {until} with revision {last}.\n\
-                 To revert to that state, use --to {last}. If the backup is still running, try\n\
-                 again in 15 seconds."
-            )));
+        if !args.allow_other_cluster {
+            ancestry::check(cluster, prefix, archive, &state).await?;
         }
         let oldest = state.kv.horizons().of_key(prefix);
         if state.revision < oldest {

@@ -69,6 +69,12 @@ impl CommandLine {
         self
     }
 
+    /// The same command with another option, if there is one.
+    pub fn with(mut self, option: Option<&str>) -> CommandLine {
+        self.0.extend(option.map(str::to_owned));
+        self
+    }
+
     /// The command after `start`, continued on further lines as a shell expects it.
     pub fn format(&self, start: &str) -> String {
         let (mut out, mut line) = (String::new(), format!("{start}quorate revert"));
