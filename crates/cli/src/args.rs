@@ -10,6 +10,7 @@ pub mod leases;
 pub mod local;
 pub mod mirror;
 pub mod parse;
+pub mod repeated;
 pub mod rewrite;
 mod suggest;
 pub mod users;
@@ -54,8 +55,6 @@ Exit codes:
 /// A Raft-based key-value store that implements the etcd v3 API.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = EXAMPLES, disable_help_subcommand = true)]
-// Of a repeated option the last one counts, as in etcdctl. Options that take several values collect them.
-#[command(args_override_self = true)]
 pub struct Cli {
     /// The command to run.
     #[command(subcommand)]

@@ -34,7 +34,9 @@ fn the_page_of_commands_is_current() {
     page += &format!(
         "## Global options\n\nThese options can come before or after the command name. `quorate options` lists \
          them. All commands accept them, except for the following, which accept only what their own sections \
-         list: {others}.\n\n"
+         list: {others}.\n\n\
+         Repeating an option that takes one value is an error, except for output formats, timeouts and credentials, of \
+         which the last one counts. `serve` uses the last value of every flag, as etcd does.\n\n"
     );
     page += &arguments(rows(find("get").get_arguments().filter(|arg| is_global(arg))));
     let mut listed = Listed::new();

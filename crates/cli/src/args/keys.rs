@@ -255,7 +255,6 @@ fn may_be_missing_if_interactive(arg: Arg) -> Arg {
 #[derive(Debug, Parser)]
 #[command(
     no_binary_name = true,
-    args_override_self = true,
     disable_help_flag = true,
     disable_help_subcommand = true
 )]
@@ -280,7 +279,6 @@ pub struct TxnArgs {
 #[derive(Debug, Parser)]
 #[command(
     no_binary_name = true,
-    args_override_self = true,
     disable_help_flag = true,
     disable_help_subcommand = true
 )]

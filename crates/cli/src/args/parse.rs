@@ -7,6 +7,7 @@ use clap::builder::Resettable;
 use clap::error::ErrorKind;
 use clap::{ArgMatches, Args, Command, CommandFactory, Error, FromArgMatches};
 
+use super::repeated::allow_overrides;
 use super::rewrite::{Variables, rewrite, switch_value};
 use super::suggest::explain;
 use super::{Cli, ClientArgs, help, keys};
@@ -15,7 +16,7 @@ use crate::program_name::is_etcdctl;
 /// The command line, or an error that says what is wrong with it.
 pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, Error> {
     let args: Vec<OsString> = args.into_iter().collect();
-    let mut command = without_ignored_variables(Cli::command(), &switched_off(&args));
+    let mut command = without_ignored_variables(allow_overrides(Cli::command()), &switched_off(&args));
     if args.first().is_some_and(|program| is_etcdctl(program)) {
         // In etcdctl, a value that begins with a hyphen must stand after `--`.
         command = command.mut_subcommand("put", |put| {
@@ -27,10 +28,12 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Cli, Error> {
     let matches = command.clone().try_get_matches_from(&words);
     let matches = matches.map_err(|error| match error.kind() {
         // Laying out the help of all commands takes time, so it is done only when help is shown.
-        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => help::command()
-            .try_get_matches_from(&words)
-            .err()
-            .unwrap_or(error),
+        ErrorKind::DisplayHelp | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => {
+            allow_overrides(help::command())
+                .try_get_matches_from(&words)
+                .err()
+                .unwrap_or(error)
+        }
         _ => explain(error, &command, words.get(1..).unwrap_or_default()),
     })?;
     refuse_empty(&mut command, &matches)?;
@@ -122,8 +125,8 @@ mod tests {
     }
 
     #[test]
-    fn of_a_repeated_option_the_last_one_counts_and_endpoints_add_up() {
-        let line = "quorate get k --limit 1 --limit=2 --prefix --prefix -w table -o json \
+    fn switches_and_formats_can_be_repeated_and_endpoints_add_up() {
+        let line = "quorate get k --limit=2 --prefix --prefix -w table -o table -o json \
                     --endpoints a --endpoints b,c";
         let super::super::Command::Get(get) = parsed(line).expect("well-formed").command else {
             panic!("get")

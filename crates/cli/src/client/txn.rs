@@ -15,6 +15,7 @@ use super::{Call, Cluster, Failure, etcdctl, keys};
 use crate::args::explain_number;
 use crate::args::keys::{TxnArgs, TxnRequestLine, mistyped_option};
 use crate::args::leases::lease_id;
+use crate::args::repeated::allow_overrides;
 use crate::args::values;
 use crate::program_name::runs_as_etcdctl;
 
@@ -198,7 +199,8 @@ fn request(line: &str) -> Result<RequestOp, String> {
 /// A command that stands on a line of its own. Of an error only the parser's first line is of use: the rest
 /// is about the program's command line.
 pub fn parse_line<T: Parser>(words: &[OsString]) -> Result<T, String> {
-    let error = match T::try_parse_from(words) {
+    let matches = allow_overrides(T::command()).try_get_matches_from(words);
+    let error = match matches.and_then(|matches| T::from_arg_matches(&matches)) {
         Ok(parsed) => return Ok(parsed),
         Err(error) => explain_number(error, &T::command(), words),
     };
