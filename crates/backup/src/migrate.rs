@@ -35,8 +35,7 @@ use tokio::runtime::Runtime;
 
 use crate::{NodeConfigSource, Snapshot, Summary};
 pub use download::{
-    DownloadDetails, DownloadError, Downloaded, STALE_SNAPSHOT_HEADER, download_snapshot,
-    download_snapshot_even_if_stale, download_snapshot_with_details,
+    DownloadError, Downloaded, Received, STALE_SNAPSHOT_HEADER, download_snapshot, receive_best_snapshot,
 };
 pub use error::{Aborted, Error, StorageProblem};
 pub use event::{Event, Reporter, SourceWrites};

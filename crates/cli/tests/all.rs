@@ -45,6 +45,7 @@ mod restarts;
 mod runbooks;
 mod setups;
 mod snapshots;
+mod stale_snapshots;
 mod starting;
 mod survivor;
 mod tls;

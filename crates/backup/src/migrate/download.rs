@@ -1,13 +1,15 @@
 //! Saves the snapshot of a running member in a file. The file gets its name only after its checksum is verified.
 
+use std::cell::RefCell;
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
 use quorate_client::{Call, Cluster};
-use quorate_proto::etcdserverpb::SnapshotRequest;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{SnapshotRequest, SnapshotResponse, StatusRequest};
+use tonic::Streaming;
 use tonic::metadata::MetadataValue;
 
 use crate::{Snapshot, SnapshotError, Summary};
@@ -51,65 +53,88 @@ pub async fn download_snapshot(
     file: &Path,
     progress: &mut dyn FnMut(u64, u64),
 ) -> Result<Downloaded, DownloadError> {
-    Ok(download(cluster, file, progress, false).await?.0)
+    let call = |channel| async move { MaintenanceClient::new(channel).snapshot(SnapshotRequest {}).await };
+    let response = cluster.call(Call::Read, call).await;
+    let stream = response.map_err(DownloadError::Request)?.into_inner();
+    receive(stream, false, file, progress).await?.keep()
 }
 
-/// Like [`download_snapshot`], but accepts any state that a member without a leader has. Also returns whether the
-/// snapshot is such a stale one, which may lack acknowledged writes.
-pub async fn download_snapshot_even_if_stale(
-    cluster: &Cluster,
-    file: &Path,
-    progress: &mut dyn FnMut(u64, u64),
-) -> Result<(Downloaded, bool), DownloadError> {
-    let (downloaded, details) = download(cluster, file, progress, true).await?;
-    Ok((downloaded, details.is_stale))
-}
-
-/// What else is known about a snapshot that was saved.
-#[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
-pub struct DownloadDetails {
+/// A verified snapshot that does not have its name yet. Dropping this deletes it.
+pub struct Received {
+    /// What it is.
+    pub downloaded: Downloaded,
     /// Whether it may lack acknowledged writes.
     pub is_stale: bool,
     /// How many of its keys are rows of ZooKeeper and Consul clients.
     pub reserved_keys: usize,
+    part: Part,
+    file: PathBuf,
 }
 
-/// Like [`download_snapshot_even_if_stale`], with more details.
-pub async fn download_snapshot_with_details(
+impl Received {
+    /// Gives the file its name, in place of any earlier file.
+    pub fn keep(self) -> Result<Downloaded, DownloadError> {
+        let file = self.file;
+        let finished = self.part.finish(&file);
+        finished.map_err(|error| DownloadError::Write { file, error })?;
+        Ok(self.downloaded)
+    }
+}
+
+/// Receives a snapshot for `file` from the first endpoint that has a leader. If none has, it takes the stale snapshot
+/// of the endpoint with the highest revision.
+pub async fn receive_best_snapshot(
     cluster: &Cluster,
     file: &Path,
     progress: &mut dyn FnMut(u64, u64),
-) -> Result<(Downloaded, DownloadDetails), DownloadError> {
-    download(cluster, file, progress, true).await
+) -> Result<Received, DownloadError> {
+    let stale = &RefCell::new(None);
+    let call = |channel| async move {
+        let mut client = MaintenanceClient::new(channel);
+        // A member that cannot report its status may still send a snapshot.
+        let status = client
+            .status(StatusRequest {})
+            .await
+            .ok()
+            .map(tonic::Response::into_inner);
+        let mut request = tonic::Request::new(SnapshotRequest {});
+        request
+            .metadata_mut()
+            .insert(STALE_SNAPSHOT_HEADER, MetadataValue::from_static("true"));
+        let response = client.snapshot(request).await?;
+        // etcd does not mark a stale snapshot, so only its status tells.
+        let has_leader = status.as_ref().is_none_or(|status| status.leader != 0);
+        if has_leader && !response.metadata().contains_key(STALE_SNAPSHOT_HEADER) {
+            return Ok(response.into_inner());
+        }
+        let revision = status
+            .and_then(|status| status.header)
+            .map(|header| header.revision);
+        let mut stale = stale.borrow_mut();
+        if stale.as_ref().is_none_or(|(best, _)| *best < revision) {
+            *stale = Some((revision, response.into_inner()));
+        }
+        Err(tonic::Status::unavailable("etcdserver: no leader"))
+    };
+    let (stream, is_stale) = match (cluster.call(Call::Read, call).await, stale.take()) {
+        (Ok(stream), _) => (stream, false),
+        (Err(_), Some((_, stream))) => (stream, true),
+        (Err(error), None) => return Err(DownloadError::Request(error)),
+    };
+    receive(stream, is_stale, file, progress).await
 }
 
-async fn download(
-    cluster: &Cluster,
+async fn receive(
+    mut stream: Streaming<SnapshotResponse>,
+    is_stale: bool,
     file: &Path,
     progress: &mut dyn FnMut(u64, u64),
-    accepts_stale: bool,
-) -> Result<(Downloaded, DownloadDetails), DownloadError> {
+) -> Result<Received, DownloadError> {
     let cannot = |error| DownloadError::Write {
         file: file.to_owned(),
         error,
     };
     let truncated = |status: tonic::Status| DownloadError::Truncated(status.message().to_owned());
-    let call = |channel| async move {
-        let mut request = tonic::Request::new(SnapshotRequest {});
-        if accepts_stale {
-            request
-                .metadata_mut()
-                .insert(STALE_SNAPSHOT_HEADER, MetadataValue::from_static("true"));
-        }
-        MaintenanceClient::new(channel).snapshot(request).await
-    };
-    let response = cluster
-        .call(Call::Read, call)
-        .await
-        .map_err(DownloadError::Request)?;
-    let is_stale = response.metadata().contains_key(STALE_SNAPSHOT_HEADER);
-    let mut stream = response.into_inner();
     let mut part = Part::create(file).map_err(cannot)?;
     let (mut version, mut received) = (String::new(), 0);
     while let Some(chunk) = stream.message().await.map_err(truncated)? {
@@ -123,14 +148,13 @@ async fn download(
     let scanned = Snapshot::open(&part.path, false)
         .and_then(|mut snapshot| Ok((snapshot.summary()?, snapshot.reserved_keys)));
     let (summary, reserved_keys) = scanned.map_err(DownloadError::Invalid)?;
-    part.finish(file).map_err(cannot)?;
-    Ok((
-        Downloaded { summary, version },
-        DownloadDetails {
-            is_stale,
-            reserved_keys,
-        },
-    ))
+    Ok(Received {
+        downloaded: Downloaded { summary, version },
+        is_stale,
+        reserved_keys,
+        part,
+        file: file.to_owned(),
+    })
 }
 
 /// A file that gets its name when it is whole, and is removed otherwise.

@@ -5,11 +5,12 @@ pub mod args;
 pub mod condition;
 pub mod export;
 mod file;
+mod stale;
 mod zookeeper;
 
 use std::path::Path;
 
-use quorate_backup::migrate::{DownloadError, Downloaded, download_snapshot_with_details};
+use quorate_backup::migrate::{DownloadError, Downloaded, receive_best_snapshot};
 use quorate_server::ServerConfig;
 use quorate_server::backup::{Bump, Restored, Snapshot, SnapshotError, Summary};
 
@@ -41,11 +42,11 @@ async fn save(args: SaveArgs) -> Result<(), Failure> {
     let cluster = Cluster::new(&args.client)?;
     let keys = args.key.read()?;
     let fetched = match &keys {
-        None => fetch(&cluster, &args.file).await,
+        None => fetch(&cluster, &args, &args.file).await,
         Some(keys) => {
             let scratch = Scratch::temporary()?;
             let copy = scratch.0.join("snapshot.db");
-            let fetched = fetch(&cluster, &copy).await;
+            let fetched = fetch(&cluster, &args, &copy).await;
             fetched.and_then(|fetched| file::encrypt(keys, &copy, &args.file).map(|()| fetched))
         }
     };
@@ -77,22 +78,21 @@ fn readable(path: &Path) -> String {
 }
 
 /// Saves the state of a running member in a file, and shows the progress. Also returns its number of reserved keys.
-async fn fetch(cluster: &Cluster, file: &Path) -> Result<(Downloaded, usize), Failure> {
+async fn fetch(cluster: &Cluster, args: &SaveArgs, file: &Path) -> Result<(Downloaded, usize), Failure> {
     let mut progress = Progress::new();
     let mut show = |done, all| progress.show_bytes("saving", Done { done, all });
-    let saved = download_snapshot_with_details(cluster.client(), file, &mut show).await;
+    let received = receive_best_snapshot(cluster.client(), file, &mut show).await;
     drop(progress);
-    let (downloaded, details) = saved.map_err(|error| match error {
+    let failed = |error| match error {
         DownloadError::Request(error) => error.into(),
         error => Failure::refused(error.to_string()),
-    })?;
-    if details.is_stale {
-        eprintln!(
-            "quorate: warning: no leader confirmed this snapshot, so it may lack writes.\n\
-             If the majority is lost, `quorate recover` keeps this member's whole log."
-        );
+    };
+    let received = received.map_err(failed)?;
+    if received.is_stale {
+        stale::check(args, received.downloaded.summary.revision)?;
     }
-    Ok((downloaded, details.reserved_keys))
+    let reserved = received.reserved_keys;
+    Ok((received.keep().map_err(failed)?, reserved))
 }
 
 /// Opens a snapshot for a restore. With `skip_checksum` a wrong checksum is no error, as in etcd, but a
