@@ -28,6 +28,7 @@ mod judge;
 mod kept_data;
 mod leadership;
 mod lease_checkpoints;
+mod lock;
 mod lost_files;
 mod membership;
 mod memory;

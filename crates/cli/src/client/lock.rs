@@ -5,23 +5,32 @@
 use std::cell::Cell;
 use std::ffi::OsStr;
 use std::os::unix::ffi::{OsStrExt, OsStringExt};
-use std::process::ExitStatus;
+use std::process::Command;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::v3electionpb::election_client::ElectionClient;
 use quorate_proto::v3electionpb::{CampaignRequest, LeaderRequest};
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::process::Command;
+use tokio::signal::unix::{SignalKind, signal};
 use tonic::{Response, Status};
 
+use super::process_tree::ProcessTree;
 use super::session::Session;
 use super::{Call, Cluster, Failure, etcdctl, keys, signals};
 use crate::args::ClientArgs;
 use crate::args::leases::{ElectArgs, LockArgs};
 use crate::output;
 use crate::program_name::runs_as_etcdctl;
+
+/// How long a command has to end after its lock is lost, before it is killed.
+const GRACE: Duration = Duration::from_secs(5);
+/// How long killed processes have to disappear.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+/// How often the processes of a command that is being stopped are listed.
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// `quorate lock`
 pub async fn lock(args: LockArgs) -> Result<(), Failure> {
@@ -74,41 +83,90 @@ async fn hold(cluster: &Cluster, session: &Session, args: &LockArgs) -> Result<(
 
 /// Runs a command while the lease lives. Its exit code is this program's.
 async fn run(mut command: Command, session: &Session) -> Result<(), Failure> {
-    let mut child = command.spawn().map_err(|error| {
-        let program = command.as_std().get_program();
-        Failure::refused(format!("cannot run {}: {error}", program.display()))
-    })?;
-    let id = child
-        .id()
-        .and_then(|id| i32::try_from(id).ok())
-        .and_then(Pid::from_raw);
-    let stop = || {
-        // An error means that it has just ended by itself.
-        let _ = id.map(|id| kill_process(id, Signal::TERM));
+    let program = command.get_program().to_owned();
+    let cannot = |error| Failure::refused(format!("cannot run {}: {error}", program.display()));
+    let mut child_ended = signal(SignalKind::child()).map_err(cannot)?;
+    let tree = Arc::new(Mutex::new(ProcessTree::new().map_err(cannot)?));
+    let abandoned = tree.clone();
+    session.before_exit(move || {
+        let mut tree = locked(&abandoned);
+        if let Err(why) = kill(&mut tree) {
+            output::report(&why);
+        }
+        // The main thread must not start the command, or report its end, before this thread exits.
+        std::mem::forget(tree);
+    });
+    locked(&tree).spawn(&mut command).map_err(cannot)?;
+    let mut lost = loop {
+        let code = locked(&tree).reap();
+        match code {
+            // A signal has ended the command. With Ctrl-C, that can happen before this program notices its own.
+            Some(129..=159) => break None,
+            // As without a lock, a command that ends by itself may leave a daemon behind.
+            Some(code) => return ended(code),
+            None => {}
+        }
+        tokio::select! {
+            biased;
+            failure = session.lost() => break Some((failure, Instant::now())),
+            () = session.stopped() => break None,
+            _ = child_ended.recv() => {}
+        }
     };
-    let lost = tokio::select! {
-        status = child.wait() => return ended(status),
-        failure = session.lost() => Some(failure),
-        () = session.stopped() => None,
+    // While the lease lives, the lock stays held for as long as the command needs to end.
+    let stopped = loop {
+        let running = locked(&tree).terminate();
+        let code = locked(&tree).reap();
+        match (running, code) {
+            (Ok(running), Some(code)) if running.is_empty() => break Ok(code),
+            (Err(error), _) => break Err(format!("the command may still be running: {error}")),
+            _ if lost.as_ref().is_some_and(|(_, since)| since.elapsed() > GRACE) => {
+                break kill(&mut locked(&tree)).map(|()| 1);
+            }
+            _ => {}
+        }
+        tokio::select! {
+            failure = session.lost(), if lost.is_none() => lost = Some((failure, Instant::now())),
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
     };
-    stop();
-    let status = child.wait().await;
-    match lost {
-        Some(failure) => Err(Failure {
-            message: format!("{}; the command was stopped", failure.message),
-            ..failure
-        }),
-        None => ended(status),
+    let Some((failure, _)) = lost else {
+        return ended(stopped.map_err(Failure::refused)?);
+    };
+    let outcome = stopped
+        .err()
+        .unwrap_or_else(|| "the command was stopped".to_owned());
+    Err(Failure {
+        message: format!("{}; {outcome}", failure.message),
+        ..failure
+    })
+}
+
+fn locked(tree: &Mutex<ProcessTree>) -> MutexGuard<'_, ProcessTree> {
+    tree.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Kills the command's processes and waits for their end, or says which remain.
+fn kill(tree: &mut ProcessTree) -> Result<(), String> {
+    let began = Instant::now();
+    loop {
+        let running = tree.kill();
+        let running = running.map_err(|error| format!("the command may still be running: {error}"))?;
+        if running.is_empty() {
+            return Ok(());
+        }
+        if began.elapsed() > KILL_TIMEOUT {
+            let ids = Vec::from_iter(running.iter().map(|id| id.as_raw_nonzero().to_string()));
+            return Err(format!(
+                "these processes of the command could not be stopped: {}",
+                ids.join(", ")
+            ));
+        }
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn ended(status: std::io::Result<ExitStatus>) -> Result<(), Failure> {
-    use std::os::unix::process::ExitStatusExt;
-    let status = status.map_err(|error| Failure::refused(format!("cannot wait for the command: {error}")))?;
-    // A shell reports a signal in this way.
-    let code = status
-        .code()
-        .unwrap_or_else(|| 128 + status.signal().unwrap_or_default());
+fn ended(code: i32) -> Result<(), Failure> {
     match u8::try_from(code).unwrap_or(1) {
         0 => Ok(()),
         code => Err(Failure::of_command(code)),

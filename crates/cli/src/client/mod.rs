@@ -16,6 +16,7 @@ pub mod members;
 pub mod membership;
 pub mod mirror;
 mod password;
+mod process_tree;
 pub mod progress;
 pub mod replace;
 pub mod reset_root;

@@ -2,8 +2,8 @@
 //! ends, and with it what was held.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use tokio::sync::{Mutex, Notify};
@@ -23,13 +23,18 @@ pub struct Session {
     /// Notified by the first signal that asks this process to end. The notification is kept until `stopped`
     /// waits.
     stop: Arc<Notify>,
+    cleanup: Cleanup,
 }
+
+/// What must happen before a second signal ends this process.
+type Cleanup = Arc<OnceLock<Box<dyn Fn() + Send + Sync>>>;
 
 impl Session {
     /// Grants a lease for so many seconds without a renewal.
     pub async fn start(cluster: &Cluster, ttl: i64) -> Result<Session, Failure> {
         let ttl_now = Arc::new(AtomicI64::new(ttl));
-        let stop = stop_on_signal(ttl_now.clone());
+        let cleanup = Cleanup::default();
+        let stop = stop_on_signal(ttl_now.clone(), cleanup.clone());
         let asked = Instant::now();
         let granted = tokio::select! {
             granted = leases::call_grant(cluster, ttl) => granted?,
@@ -45,7 +50,14 @@ impl Session {
             ttl: granted.ttl,
             renewals: Mutex::new(tokio::spawn(renewals)),
             stop,
+            cleanup,
         })
+    }
+
+    /// Calls `cleanup` if a second signal ends this process, and with it the renewals.
+    pub fn before_exit(&self, cleanup: impl Fn() + Send + Sync + 'static) {
+        let is_first = self.cleanup.set(Box::new(cleanup)).is_ok();
+        assert!(is_first, "a session has one cleanup");
     }
 
     /// Completes when the lease has ended, or may have.
@@ -87,12 +99,15 @@ fn remains(ttl: i64) -> String {
 }
 
 /// The first signal asks the process to end. At the second one it ends at once, whatever it waits for.
-fn stop_on_signal(ttl: Arc<AtomicI64>) -> Arc<Notify> {
+fn stop_on_signal(ttl: Arc<AtomicI64>, cleanup: Cleanup) -> Arc<Notify> {
     let stop = Arc::new(Notify::new());
     let stopped = stop.clone();
     let mut asked = false;
     signals::on_each(move |_| {
         if asked {
+            if let Some(cleanup) = cleanup.get() {
+                cleanup();
+            }
             eprintln!(
                 "quorate: exiting immediately: {}",
                 remains(ttl.load(Ordering::Relaxed))
