@@ -1,9 +1,9 @@
 //! `quorate cert`: an authority, and certificates for the members and clients of a cluster. A record in the
 //! directory names the holders of certificates, so that they can be renewed.
 
-use std::fs::{self, OpenOptions};
+use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -62,7 +62,7 @@ pub fn create_or_renew(dir: &Path, holders: &CertHolders, days: u32) -> io::Resu
 
 /// Makes the authority. Returns the record, which has no holders yet.
 fn create(dir: &Path) -> io::Result<Value> {
-    fs::create_dir_all(dir)?;
+    DirBuilder::new().recursive(true).mode(0o755).create(dir)?;
     if dir.join("ca.key").try_exists()? {
         let why = "a CA already exists here; use `quorate cert add` to issue more certificates";
         return Err(io::Error::new(io::ErrorKind::AlreadyExists, why));

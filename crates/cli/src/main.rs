@@ -46,6 +46,8 @@ use std::time::Duration;
 use args::{Command, DebugCommand, MemberCommand, parse};
 use client::Failure;
 use flags::Program;
+use rustix::fs::Mode;
+use rustix::process::umask;
 
 /// Chooses the cryptography for HTTP clients.
 fn install_tls_provider() {
@@ -100,6 +102,7 @@ fn serve_as_etcd() -> Option<Result<Vec<String>, Failure>> {
 
 /// Runs the server, or a sub-command of etcd, which can only be the first argument.
 fn run_as_etcd(args: Vec<String>) -> Result<(), Failure> {
+    create_private_files();
     match args.first().map(String::as_str) {
         Some("gateway") => gateway::run(&args[1..]),
         Some("grpc-proxy") => Err(Failure::usage(
@@ -115,7 +118,21 @@ fn run_server(flags: Vec<String>, program: Program) -> Result<(), Failure> {
     serve::run(flags, program)
 }
 
+/// From now on, every file and directory that this process creates is for its owner only, also in dependencies.
+fn create_private_files() {
+    let others = Mode::RWXG | Mode::RWXO;
+    umask(umask(others) | others);
+}
+
 fn run(command: Command) -> Result<(), Failure> {
+    // `lock` and `watch` create no files, and the user's command would inherit the umask. Certificates are public,
+    // and `cert` sets the mode of each file.
+    if !matches!(
+        command,
+        Command::Lock(_) | Command::Watch(_) | Command::Cert { .. }
+    ) {
+        create_private_files();
+    }
     match command {
         Command::Serve { flags } => run_server(flags, Program::Quorate),
         Command::Demo(args) => block_on(demo::run(args)),

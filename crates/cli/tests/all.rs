@@ -36,6 +36,7 @@ mod migrate;
 mod mistakes;
 mod moved;
 mod packaging;
+mod private_files;
 mod recover;
 mod reference;
 mod register;
