@@ -118,8 +118,8 @@ class Training(Cluster):
         together([partial(http_client, port, gateway) for port in self.ports["client"]])
 
     def maintain(self) -> None:
-        revision = json.loads(self.client("del --prefix " + "0" * 35 + "1 -o json"))["header"]["revision"]
-        for command in ("get --prefix 0", "endpoint hashkv", f"compaction {revision}", "defrag", "snapshot save snapshot"):
+        revision = json.loads(self.client("del --prefix /bench/" + "0" * 35 + "1 -o json"))["header"]["revision"]
+        for command in ("get --prefix /bench/0", "endpoint hashkv", f"compaction {revision}", "defrag", "snapshot save snapshot"):
             self.client(f"{command} --command-timeout=300s", members=1)
         self.run("snapshot restore snapshot --data-dir=restored")
         self.client("user add trainer:secret")

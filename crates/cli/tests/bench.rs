@@ -53,7 +53,7 @@ async fn puts_and_reads_add_up_with_what_the_server_has_done() {
         quorate_ok(&["get", "--prefix", "", "--count-only", "--endpoints", &url]),
         "300\n"
     );
-    let last = ["get", "00299", "--print-value-only", "--endpoints", &url];
+    let last = ["get", "/bench/00299", "--print-value-only", "--endpoints", &url];
     assert_eq!(quorate(&last, None).stdout.len(), 10);
     assert_eq!(put["operation"], "put");
     assert_eq!(put["endpoints"][0], url);
@@ -84,6 +84,26 @@ async fn puts_and_reads_add_up_with_what_the_server_has_done() {
     );
     assert_eq!(txn["total"], 100, "the warm-up does not count");
     assert_eq!(revision(&server).await, before + 300 + 120);
+}
+
+#[tokio::test]
+async fn no_workload_writes_outside_of_its_prefix() {
+    let server = single("bench_prefix", &[]).await;
+    let url = server.url();
+    let ask = |line| quorate_ok(&[&words(line)[..], &["--endpoints", &url]].concat());
+    ask("put 00000002 order");
+    for workload in ["put", "txn", "watch", "range", "lease", "connect"] {
+        bench(&[workload, "--sequential", "--total=5", "--clients=1"], &url);
+    }
+    bench(
+        &words("kubernetes --nodes 100 --pods-per-node 1 --duration 2s"),
+        &url,
+    );
+    ask("del --prefix /bench/");
+    assert_eq!(ask("get --from-key \x01 --print-value-only").trim(), "order");
+
+    bench(&words("put --sequential --total=5 --prefix=/mine/"), &url);
+    assert_eq!(ask("get --prefix /mine/0000000 --count-only"), "5\n");
 }
 
 #[tokio::test]

@@ -200,7 +200,7 @@ async fn diff_visits_each_of_many_keys_and_deletions_once() {
     let mut server = single("diff-many", &[]).await;
     send(&server, "bench put --sequential --total 1200").await;
     let kept = fork(&mut server, async |server| {
-        send(server, "del --prefix 0").await;
+        send(server, "del --prefix /bench/").await;
         send(server, "bench put --sequential --total 1300 --key-size 9").await;
         // The commit index is recorded with the next entry.
         send(server, "lease grant 600").await;

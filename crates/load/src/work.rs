@@ -34,6 +34,12 @@ impl KeySpace {
         })
     }
 
+    /// The start and the end of the keys that have a digit after the prefix.
+    pub(crate) fn range(&self) -> (Bytes, Bytes) {
+        let with = |byte: u8| Bytes::from([&self.prefix[..], &[byte]].concat());
+        (with(b'0'), with(b'9' + 1))
+    }
+
     /// The key with this number.
     pub fn key(&self, mut rest: u64) -> Bytes {
         let mut key = self.prefix.to_vec();

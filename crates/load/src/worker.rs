@@ -380,8 +380,7 @@ fn watchers(load: &Load, thread: usize, links: &[Rc<Link>], received: &Rc<Receiv
             let random = Random::of(load.seed.rotate_left(32), watcher);
             let ranges = match load.kind {
                 Kind::Kubernetes { .. } => kubernetes::watched(),
-                // These are all keys that begin with a digit, as those of the load do.
-                _ => vec![("0".into(), ":".into())],
+                _ => vec![load.keys.range()],
             };
             Watcher::new(
                 heads.clone(),

@@ -20,8 +20,8 @@ Examples:
   quorate bench kubernetes --nodes 1000
   quorate bench put --endpoints 10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379
 
-Benchmarks overwrite keys (zero-padded numbers, in most workloads). Do not run them against a cluster \
-whose data you need.
+Benchmarks write only keys under /bench/, and leave them there. Remove them with \
+'quorate del --prefix /bench/'.
 
 Without --rate, the load is closed-loop: each client waits for a response before it sends the next \
 request. With --rate, it is open-loop: requests follow a fixed schedule, and latency is measured from the \
@@ -109,7 +109,7 @@ pub struct KubernetesArgs {
 /// `quorate bench watch`
 #[derive(Clone, Debug, Args)]
 pub struct WatchArgs {
-    /// Number of streams that watch all keys; they share the writers' connections
+    /// Number of streams that watch all written keys; they share the writers' connections
     #[arg(long, value_name = "N", default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub watchers: u32,
     #[command(flatten)]
@@ -175,7 +175,10 @@ pub struct GeneratorArgs {
 /// Options of a load of one kind of operation.
 #[derive(Clone, Debug, Args)]
 pub struct LoadArgs {
-    /// Key size in bytes
+    /// Prefix of the keys; numbered keys under it are overwritten
+    #[arg(long, default_value = PREFIX)]
+    pub prefix: String,
+    /// Key size in bytes, without the prefix
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=4096))]
     pub key_size: u32,
     /// Value size in bytes
@@ -207,6 +210,9 @@ pub struct LoadArgs {
 /// The number of operations without `--total` and `--duration`.
 const TOTAL: u64 = 10_000;
 
+/// Keeps the keys of a benchmark apart from those of users.
+const PREFIX: &str = "/bench/";
+
 impl LoadArgs {
     /// The keys.
     pub fn keys(&self) -> Result<KeySpace, Failure> {
@@ -221,7 +227,7 @@ impl LoadArgs {
             )));
         }
         Ok(KeySpace {
-            prefix: Bytes::new(),
+            prefix: Bytes::from(self.prefix.clone()),
             digits,
             keys: self.key_space,
             sequential: self.sequential,
@@ -246,6 +252,7 @@ impl KubernetesArgs {
     /// These options in the form that the other loads have.
     pub fn load(&self) -> LoadArgs {
         LoadArgs {
+            prefix: PREFIX.to_owned(),
             key_size: kubernetes::DIGITS as u32,
             value_size: kubernetes::POD_SIZE as u32,
             key_space: u64::from(self.nodes),

@@ -214,7 +214,10 @@ impl Report<'_> {
                 title,
                 "{} of {}",
                 counted(self.args.key_space, "key"),
-                counted(self.args.key_size.into(), "byte")
+                counted(
+                    u64::from(self.args.key_size) + self.args.prefix.len() as u64,
+                    "byte"
+                )
             ),
         };
         if kind.has_values() {

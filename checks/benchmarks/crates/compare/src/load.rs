@@ -109,6 +109,8 @@ impl Load {
         };
         add(operation, "-o=json".to_owned());
         add("--endpoints", endpoints.join(","));
+        // The datasets, and the published results, have keys without a prefix.
+        add("--prefix", String::new());
         let clients = if self.operation == Operation::Watch {
             "--watchers"
         } else {
@@ -361,7 +363,7 @@ mod tests {
             .join(" ");
         assert_eq!(
             arguments,
-            "bench range -o=json --endpoints http://a,http://b --clients 100 --connections 10 --value-size 256 \
+            "bench range -o=json --endpoints http://a,http://b --prefix  --clients 100 --connections 10 --value-size 256 \
              --key-space 100000 --seed 1 --timeout 60s --total 10 --rate 5 --serializable"
         );
         load.operation = Operation::Watch;
