@@ -194,11 +194,9 @@ impl Keys {
             Ok(_) => {}
         }
         let mut keys = Vec::new();
-        // Windows PowerShell writes UTF-16. Keys are ASCII, so dropping the zero bytes and the byte order marks
-        // decodes them, even in a file that was concatenated from parts with different encodings.
-        bytes.retain(|byte| !matches!(byte, 0 | 0xfe | 0xff));
-        let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n");
+        let text = encoding_rs::UTF_8.decode(&bytes).0.replace("\r\n", "\n");
         for (text, line) in text.split(['\n', '\r']).zip(1..) {
+            // Key files are concatenated to rotate keys, and each part may have a byte order mark.
             let text = text.trim_start_matches('\u{feff}').trim();
             if !text.is_empty() && !text.starts_with('#') {
                 let path = path.clone();

@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use crate::args::{CertCommand, CertHolders};
 use crate::client::Failure;
-use crate::output;
+use crate::{output, text};
 
 /// A day.
 pub const DAY: Duration = Duration::from_secs(24 * 3600);
@@ -82,7 +82,7 @@ fn create(dir: &Path) -> io::Result<Value> {
 }
 
 fn read(dir: &Path) -> io::Result<Value> {
-    let text = fs::read_to_string(dir.join(RECORD)).map_err(|error| match error.kind() {
+    let text = text::read(dir.join(RECORD)).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => io::Error::other("no CA found; create one with `quorate cert create`"),
         _ => error,
     })?;
@@ -164,7 +164,7 @@ struct Holder {
 
 /// Makes new certificates and keys for these names, or without names for all holders.
 fn renew(dir: &Path, record: &Value, names: &[String], days: u32) -> io::Result<Vec<Holder>> {
-    let key = KeyPair::from_pem(&fs::read_to_string(dir.join("ca.key"))?).map_err(io::Error::other)?;
+    let key = KeyPair::from_pem(&text::read(dir.join("ca.key"))?).map_err(io::Error::other)?;
     let issuer = Issuer::new(authority(record)?, key);
     let all = record["holders"].as_object();
     let all = all.ok_or_else(|| io::Error::other(format!("{RECORD} has no list of certificate holders")))?;

@@ -33,6 +33,7 @@ mod scratch;
 mod serve;
 mod settings;
 mod snapshot;
+mod text;
 mod tls;
 mod ui;
 mod urls;

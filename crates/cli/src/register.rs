@@ -66,7 +66,8 @@ pub struct Args {
 
 fn client(args: &Args) -> Result<reqwest::Client, Failure> {
     let read = |path: &PathBuf| {
-        std::fs::read(path)
+        crate::text::read(path)
+            .map(String::into_bytes)
             .map_err(|error| Failure::usage(format!("cannot read {}: {error}", path.display())))
     };
     let invalid = |error| Failure::usage(format!("cannot set up TLS: {}", causes(&error)));

@@ -50,6 +50,7 @@ mod snapshots;
 mod stale_snapshots;
 mod starting;
 mod survivor;
+mod text_input;
 mod tls;
 mod ui;
 mod unattended;

@@ -158,8 +158,8 @@ fn read_bundle(path: PathBuf) -> Result<Vec<Certificate>, SettingError> {
         Ok(pem) => pem,
         Err(source) => return Err(SettingError::UnreadableBundle { path, source }),
     };
-    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
-    let roots = Certificate::from_pem_bundle(pem).ok();
+    let (pem, ..) = encoding_rs::UTF_8.decode(&pem);
+    let roots = Certificate::from_pem_bundle(pem.as_bytes()).ok();
     roots
         .filter(|roots| !roots.is_empty())
         .ok_or(SettingError::EmptyBundle(path))

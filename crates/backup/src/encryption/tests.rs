@@ -52,15 +52,13 @@ fn the_first_key_encrypts_and_all_decrypt() {
 fn a_key_file_may_be_in_utf_16_and_have_any_line_ends() {
     let (new, old) = (classic(), classic());
     let expected = format!("{:?}", read(&format!("{new}\n{old}")).unwrap());
-    for (mark, end) in [("\u{feff}", "\r\n"), ("", "\n"), ("", "\r")] {
-        let text = format!("{mark}# Zürich{end}{new}{end}");
-        let utf_16 = |unit: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(unit));
-        for first in [
-            utf_16(u16::to_le_bytes),
-            utf_16(u16::to_be_bytes),
-            text.clone().into(),
-        ] {
-            let keys = read(&[&first, old.as_bytes()].concat());
+    for end in ["\r\n", "\n", "\r"] {
+        let utf_8 = |text: &str| text.as_bytes().to_vec();
+        let little = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+        let big = |text: &str| Vec::from_iter(text.encode_utf16().flat_map(u16::to_be_bytes));
+        for encode in [utf_8 as fn(&str) -> Vec<u8>, little, big] {
+            let first = encode(&format!("\u{feff}# Zürich{end}{new}{end}"));
+            let keys = read(&[&first[..], &encode(&format!("\u{feff}{old}"))].concat());
             assert_eq!(format!("{:?}", keys.unwrap()), expected);
             let error = read(&[&first, &b"x"[..]].concat()).unwrap_err();
             assert!(matches!(error, KeyFileError::Line { line: 3, .. }));

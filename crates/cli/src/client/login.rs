@@ -27,6 +27,7 @@ pub fn name_and_password(args: &LoginArgs) -> Result<Option<(String, String)>, F
         (None, Some((name, password))) => (name, password.to_owned()),
         (None, None) => (user, password::ask(user)?),
     };
+    password::warn_if_marked(&password);
     Ok(Some((name.to_owned(), password)))
 }
 

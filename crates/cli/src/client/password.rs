@@ -11,9 +11,33 @@ use rustix::termios::{LocalModes, OptionalActions, SpecialCodeIndex, Termios, tc
 use super::Failure;
 use crate::output;
 use crate::program_name::runs_as_etcdctl;
+use crate::text::Lines;
 
-/// The error for a password without a character.
-pub const EMPTY: &str = "the password must not be empty";
+/// `$(cat FILE)` passes a file's byte order mark on, and nobody could type it.
+const BYTE_ORDER_MARK: char = '\u{feff}';
+
+/// Refuses a password that must not be given to a user.
+pub fn check_new(password: &str) -> Result<(), Failure> {
+    if password.is_empty() {
+        return Err(Failure::usage("the password must not be empty"));
+    }
+    if password.starts_with(BYTE_ORDER_MARK) {
+        return Err(Failure::usage(
+            "the password begins with a byte order mark; remove it, or give the file as standard input",
+        ));
+    }
+    Ok(())
+}
+
+/// Warns about a login with a byte order mark. It is sent as it is, because a stored password may have the mark.
+pub fn warn_if_marked(password: &str) {
+    if password.starts_with(BYTE_ORDER_MARK) {
+        output::report(
+            "warning: the password begins with a byte order mark, which counts as a part of it. If the login \
+             fails, remove the mark; otherwise change the password with `quorate user passwd`",
+        );
+    }
+}
 
 /// Asks for the password to log in with.
 pub fn ask(user: &str) -> Result<String, Failure> {
@@ -61,9 +85,7 @@ pub fn choose(user: &str, interactive: bool) -> Result<String, Failure> {
         }
         first
     };
-    if password.is_empty() {
-        return Err(Failure::usage(EMPTY));
-    }
+    check_new(&password)?;
     if password.trim() != password {
         output::report(
             "warning: the password begins or ends with white space. etcdctl removes that from a password on \
@@ -75,8 +97,8 @@ pub fn choose(user: &str, interactive: bool) -> Result<String, Failure> {
 
 /// The next line as a password. etcdctl removes the white space around it, both when it creates a user and when
 /// it logs in. Under Quorate's own name the line is kept, as `ETCDCTL_PASSWORD=$(cat FILE)` keeps it.
-fn piped_password(input: &mut impl Read) -> Result<String, Failure> {
-    let line = first_line(input)?;
+fn piped_password(input: &mut Lines<File>) -> Result<String, Failure> {
+    let line = input.read().map_err(unreadable)?.unwrap_or_default();
     Ok(if runs_as_etcdctl() {
         line.trim().to_owned()
     } else {
@@ -86,19 +108,9 @@ fn piped_password(input: &mut impl Read) -> Result<String, Failure> {
 
 /// What follows a password on standard input is for a transaction, or for the command that `lock` runs. A
 /// buffer would take it from that command.
-fn unbuffered_stdin() -> Result<File, Failure> {
+fn unbuffered_stdin() -> Result<Lines<File>, Failure> {
     let descriptor = io::stdin().as_fd().try_clone_to_owned();
-    descriptor.map(File::from).map_err(unreadable)
-}
-
-/// Reads one line, and nothing beyond it.
-fn first_line(input: &mut impl Read) -> Result<String, Failure> {
-    let (mut line, mut byte) = (Vec::new(), [0]);
-    while input.read(&mut byte).map_err(unreadable)? > 0 && byte != *b"\n" {
-        line.push(byte[0]);
-    }
-    let line = String::from_utf8(line).map_err(|_| unreadable(io::Error::other("invalid UTF-8")))?;
-    Ok(line.trim_end_matches('\r').to_owned())
+    descriptor.map(File::from).map(Lines::new).map_err(unreadable)
 }
 
 fn unreadable(error: io::Error) -> Failure {
@@ -205,12 +217,5 @@ mod tests {
         assert_eq!(typed("wrong\u{15}aö\u{7f}b\r").as_deref(), Some("ab"));
         assert_eq!(typed("\u{7f}\n").as_deref(), Some(""));
         assert_eq!((typed("sec\u{3}\n"), typed("sec")), (None, None));
-    }
-
-    #[test]
-    fn a_pipe_gives_its_first_line() {
-        let line = |text: &str| first_line(&mut text.as_bytes()).expect("text");
-        assert_eq!(line("a b \r\nc\n"), "a b ");
-        assert_eq!((line("a"), line("")), ("a".to_owned(), String::new()));
     }
 }

@@ -18,6 +18,7 @@ use crate::args::leases::lease_id;
 use crate::args::repeated::allow_overrides;
 use crate::args::values;
 use crate::program_name::runs_as_etcdctl;
+use crate::text::Lines;
 
 /// `quorate txn`
 pub async fn txn(args: TxnArgs) -> Result<(), Failure> {
@@ -71,7 +72,7 @@ fn for_people(answer: &TxnResponse) -> String {
 /// a part, and then lacks the parts after it.
 fn read(input: &mut impl BufRead, may_end: bool, mut begin: impl FnMut(&str)) -> Result<TxnRequest, Failure> {
     let mut lines = Numbered {
-        input,
+        input: Lines::new(input),
         number: 0,
         may_end,
     };
@@ -97,28 +98,27 @@ fn read(input: &mut impl BufRead, may_end: bool, mut begin: impl FnMut(&str)) ->
     })
 }
 
-struct Numbered<'a, R> {
-    input: &'a mut R,
+struct Numbered<R> {
+    input: Lines<R>,
     number: usize,
     may_end: bool,
 }
 
-impl<R: BufRead> Numbered<'_, R> {
+impl<R: BufRead> Numbered<R> {
     /// The lines up to an empty one, and whether there was one.
     fn part<T>(&mut self, parse: fn(&str) -> Result<T, String>) -> Result<(Vec<T>, bool), Failure> {
         let mut found = Vec::new();
         loop {
-            let mut line = String::new();
-            let read = self.input.read_line(&mut line);
-            let read = read.map_err(|error| Failure::refused(format!("standard input: {error}")))?;
+            let line = self.input.read();
+            let line = line.map_err(|error| Failure::refused(format!("standard input: {error}")))?;
             self.number += 1;
-            match line.trim() {
-                "" if read == 0 && !self.may_end => {
+            match line.as_deref().unwrap_or_default().trim() {
+                "" if line.is_none() && !self.may_end => {
                     let text = "unexpected end of input: each section must end with an empty line. The \
                      transaction was not sent";
                     return Err(Failure::usage(text).or_in_etcdctl(3));
                 }
-                "" => return Ok((found, read > 0)),
+                "" => return Ok((found, line.is_some())),
                 text => found.push(parse(text).map_err(|why| self.wrong(text, &why))?),
             }
         }

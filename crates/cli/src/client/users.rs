@@ -124,8 +124,7 @@ async fn add(args: UserAddArgs) -> Result<(), Failure> {
     }
     let (cluster, password) = with_new_password(&args.client, || match password {
         _ if args.no_password => Ok(String::new()),
-        Some(password) if password.is_empty() => Err(Failure::usage(password::EMPTY)),
-        Some(password) => Ok(password),
+        Some(password) => password::check_new(&password).map(|()| password),
         None => password::choose(&name, args.source.interactive),
     })?;
     let request = AuthUserAddRequest {

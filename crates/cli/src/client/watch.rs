@@ -16,6 +16,7 @@ use super::{Cluster, Failure, etcdctl, keys, signals, txn};
 use crate::args::keys::{Watch, WatchLine};
 use crate::args::{ClientArgs, WatchArgs};
 use crate::output;
+use crate::text::Lines;
 
 /// `quorate watch`, until Ctrl-C or until no endpoint has answered for the command timeout.
 pub async fn watch(args: WatchArgs) -> Result<(), Failure> {
@@ -67,7 +68,8 @@ async fn interactive(cluster: Cluster, client: ClientArgs) -> Result<(), Failure
 fn lines_of_stdin() -> mpsc::UnboundedReceiver<String> {
     let (send, lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || {
-        let read = std::io::stdin().lines().map_while(Result::ok);
+        let mut input = Lines::new(std::io::stdin().lock());
+        let read = std::iter::from_fn(|| input.read().ok().flatten());
         for line in read.filter(|line| !line.trim().is_empty()) {
             if send.send(line).is_err() {
                 return;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::errors::{FlagError, FlagErrors};
 use super::table::{Flag, Section, Support, TABLE};
 use super::value::nearest;
-use super::{Action, Origin, Values, file, find, renamed, variables, yaml};
+use super::{Action, Origin, Values, file, find, renamed, variables};
 
 impl Values {
     /// Parses `args` (without the program's and the sub-command's name) and the environment `env`. A flag
@@ -127,13 +127,10 @@ impl Values {
             }
         }
         beside.remove("config-file");
-        let text = match std::fs::read(path).map(|bytes| yaml::decode(&bytes)) {
-            Ok(Some(text)) => text,
-            failed => {
-                let why = match failed {
-                    Err(error) => error.to_string(),
-                    Ok(_) => "the file is not valid UTF-8 or UTF-16".to_owned(),
-                };
+        let text = match crate::text::read(path) {
+            Ok(text) => text,
+            Err(error) => {
+                let why = error.to_string();
                 let path = path.to_owned();
                 return errors.push(FlagError::NoFile { path, why });
             }

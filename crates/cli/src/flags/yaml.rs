@@ -71,17 +71,6 @@ const MAX_DEPTH: usize = 16;
 /// Limits the bytes that anchors and aliases copy. Aliases of aliases grow exponentially.
 const MAX_COPIED_BYTES: usize = 1 << 20;
 
-/// The text of a file in UTF-8, or in UTF-16 with a byte-order mark, which Windows PowerShell writes.
-pub fn decode(bytes: &[u8]) -> Option<String> {
-    let unit = match bytes {
-        [0xff, 0xfe, ..] => u16::from_le_bytes,
-        [0xfe, 0xff, ..] => u16::from_be_bytes,
-        _ => return String::from_utf8(bytes.to_vec()).ok(),
-    };
-    let units = bytes.chunks(2).map(|pair| pair.try_into().ok().map(unit));
-    String::from_utf16(&units.collect::<Option<Vec<u16>>>()?).ok()
-}
-
 /// Reads a whole file, and resolves its aliases and merge keys. A key that occurs twice is returned twice.
 pub fn parse(text: &str) -> Result<Vec<Entry>> {
     read(text).map_err(|error| {
@@ -364,16 +353,6 @@ mod tests {
                 text += &format!("k{level}: &k{level} [{aliases}]\n");
             }
             assert!(parse(&text).expect_err("too large").what.contains("1 MiB"));
-        }
-    }
-
-    #[test]
-    fn utf_16_is_recognized_by_its_byte_order_mark() {
-        let text = "\u{feff}name: ö\r\n";
-        for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            let bytes: Vec<u8> = text.encode_utf16().flat_map(unit).collect();
-            assert_eq!(decode(&bytes).as_deref(), Some(text));
-            assert_eq!(decode(&bytes[..bytes.len() - 1]), None);
         }
     }
 }

@@ -136,11 +136,12 @@ fn is_set(fields: &Fields, name: &str) -> bool {
 }
 
 fn parse(path: &Path) -> Result<Fields, String> {
-    let mut text = String::new();
-    let read = fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_string(&mut text));
+    let mut bytes = Vec::new();
+    let read = fs::File::open(path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes));
     if read.map_err(|error| error.to_string())? as u64 > MAX_FILE_BYTES {
         return Err("the file is larger than 4 MiB".to_owned());
     }
+    let text = crate::text::decode(&bytes).map_err(|error| error.to_string())?;
     syntax::parse(&text)
         .map(normalized)
         .map_err(|error| error.to_string())

@@ -16,7 +16,7 @@ pub struct SyntaxError {
 
 /// The fields of a file. The values of a repeated name become a list.
 pub fn parse(text: &str) -> Result<Map<String, Value>, SyntaxError> {
-    let mut parser = Parser(text.trim_start_matches('\u{feff}'));
+    let mut parser = Parser(text);
     let end = parser.accept("{").then_some("}");
     let fields = parser
         .fields(end, 0)

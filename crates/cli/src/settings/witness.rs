@@ -46,14 +46,9 @@ pub(super) fn credentials(values: &Values) -> Result<Credentials> {
         return wrong(format!("the certificates for the witness: {error}"));
     }
     if let Some((user, file)) = pair("witness-user", "witness-password-file")? {
-        let text = std::fs::read_to_string(file)
+        let text = crate::text::read(file)
             .or_else(|error| wrong(format!("--witness-password-file: cannot read {file:?}: {error}")))?;
-        let Some(password) = text
-            .trim_start_matches('\u{feff}')
-            .lines()
-            .next()
-            .filter(|line| !line.is_empty())
-        else {
+        let Some(password) = text.lines().next().filter(|line| !line.is_empty()) else {
             return wrong(format!(
                 "--witness-password-file: the first line of {file:?} is empty"
             ));

@@ -85,7 +85,10 @@ fn sasl_users(values: &Values) -> Result<BTreeMap<String, String>> {
         Ok(length) if length as u64 > MAX_JAAS_BYTES => {
             refuse(&"the file is too large for a JAAS configuration")
         }
-        Ok(_) => parse_jaas(&bytes).or_else(|error| refuse(&error)),
+        Ok(_) => match crate::text::decode(&bytes) {
+            Ok(text) => parse_jaas(text.as_bytes()).or_else(|error| refuse(&error)),
+            Err(error) => refuse(&error),
+        },
         Err(error) => refuse(&error),
     }
 }

@@ -66,17 +66,8 @@ fn read(file: &Path) -> Result<Vec<u8>, TlsError> {
 
 /// The text of a PEM file as the parser wants it: no byte-order mark, no UTF-16, no indentation.
 fn pem_text(bytes: &[u8]) -> Vec<u8> {
-    let utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
-        let units: Vec<u16> = rest.as_chunks().0.iter().copied().map(unit).collect();
-        String::from_utf16_lossy(&units).into_bytes()
-    };
-    let text = match bytes {
-        [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] => rest.to_vec(),
-        _ => bytes.to_vec(),
-    };
-    let lines = text.split(|byte| matches!(byte, b'\n' | b'\r'));
+    let (text, ..) = encoding_rs::UTF_8.decode(bytes);
+    let lines = text.as_bytes().split(|byte| matches!(byte, b'\n' | b'\r'));
     lines.map(<[u8]>::trim_ascii).collect::<Vec<_>>().join(&b'\n')
 }
 
