@@ -59,6 +59,7 @@ pub use common::{Common, Reply};
 pub use error::{Code, Error, LoginError, MembershipError, UnpageableRange};
 pub use gate::audit;
 pub use gate::auth::jwt::{Jwt, JwtError, JwtOptions};
+pub use gate::auth::root_password::RootPassword;
 pub use gate::auth::{AuthOptions, stored_hash};
 pub use gate::budget;
 pub use gate::caller::{Caller, Credentials, Root};

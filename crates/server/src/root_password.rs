@@ -19,7 +19,7 @@ const REQUEST: &str = "reset-root-password";
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const MAX_FILE_BYTES: usize = 4096;
 /// bcrypt ignores the bytes after these.
-const MAX_PASSWORD_BYTES: usize = 72;
+pub const MAX_PASSWORD_BYTES: usize = 72;
 /// etcd's default.
 const COST: u32 = 10;
 

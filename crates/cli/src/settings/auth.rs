@@ -4,11 +4,15 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_server::root_password::MAX_PASSWORD_BYTES;
 use quorate_server::{AuthOptions, Jwt, JwtOptions};
 
 use super::{Result, SettingsError};
 use crate::flags::Values;
 use crate::flags::value::parse_duration;
+
+/// Not a flag, which other users of the host could read.
+const ROOT_PASSWORD_VARIABLE: &str = "QUORATE_ROOT_PASSWORD";
 
 /// How users log in.
 pub(super) fn options(values: &Values) -> Result<AuthOptions> {
@@ -21,7 +25,19 @@ pub(super) fn options(values: &Values) -> Result<AuthOptions> {
         jwt: jwt.map(Arc::new),
         bcrypt_cost: u32::try_from(values.number("bcrypt-cost")).unwrap_or(u32::MAX),
         users_by_certificate: values.is_true("client-cert-auth"),
+        root_password: root_password()?.map(Into::into),
     })
+}
+
+/// An empty value is an error: a template that fails to fill it in must not leave the cluster open.
+fn root_password() -> Result<Option<String>> {
+    match std::env::var(ROOT_PASSWORD_VARIABLE) {
+        Err(std::env::VarError::NotPresent) => Ok(None),
+        Ok(password) if (1..=MAX_PASSWORD_BYTES).contains(&password.len()) => Ok(Some(password)),
+        _ => Err(SettingsError::Wrong(format!(
+            "{ROOT_PASSWORD_VARIABLE} must have 1 to {MAX_PASSWORD_BYTES} bytes of UTF-8"
+        ))),
+    }
 }
 
 fn wrong_token(why: impl std::fmt::Display) -> SettingsError {

@@ -1,6 +1,7 @@
 //! Advances a member's [`Lifecycle`] as it catches up and is repaired.
 
 mod marker;
+mod root_password;
 
 use std::sync::Arc;
 
@@ -65,10 +66,18 @@ async fn advance(
         consistency::check_at_start(cluster).await?;
     }
     if !is_confirmed {
-        tracing::warn!("not caught up with a leader: serving local state, which may be stale");
-        state.send_replace(Lifecycle::Stale);
+        if root_password::pending(cluster).is_some() {
+            tracing::warn!(
+                "this member serves only its own health until a leader has enabled authentication"
+            );
+            state.send_replace(Lifecycle::Joining);
+        } else {
+            tracing::warn!("not caught up with a leader: serving local state, which may be stale");
+            state.send_replace(Lifecycle::Stale);
+        }
         confirmed(cluster).await;
     }
+    root_password::enable_authentication(cluster).await;
     // A member that has served must not be joining again after a crash.
     marker.clear(cluster).await;
     state.send_replace(Lifecycle::Ready);

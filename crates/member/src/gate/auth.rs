@@ -17,6 +17,7 @@ pub(crate) mod jwt;
 pub(crate) mod leader;
 mod login_queue;
 mod passwords;
+pub(crate) mod root_password;
 pub(crate) mod tokens;
 
 use std::sync::Arc;
@@ -50,6 +51,8 @@ pub struct AuthOptions {
     pub bcrypt_cost: u32,
     /// Whether the common name of a client's certificate is its user.
     pub users_by_certificate: bool,
+    /// If authentication is off at the start, the member enables it with this password for `root` before it serves.
+    pub root_password: Option<root_password::RootPassword>,
 }
 
 impl Default for AuthOptions {
@@ -60,6 +63,7 @@ impl Default for AuthOptions {
             jwt: None,
             bcrypt_cost: 10,
             users_by_certificate: false,
+            root_password: None,
         }
     }
 }
