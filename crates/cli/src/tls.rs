@@ -109,6 +109,13 @@ impl Side {
                 (options.any_server, options.authorities) = (true, None);
             }
         }
+        // Peers are held to the members' addresses, but nothing would tie a client to the cluster.
+        if self == Side::Client && needed_by.is_some() && options.admits_the_public() {
+            return Err(format!(
+                "--{auth} requires --{ca}, since anyone can get a certificate from the system's CAs. To \
+                 trust those, name the clients in --client-cert-allowed-hostname, or give the system's bundle as --{ca}"
+            ));
+        }
         let given = options.identity.is_some() || options.authorities.is_some() || options.any_server;
         Ok(given.then_some(options))
     }

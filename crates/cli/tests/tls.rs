@@ -325,6 +325,14 @@ async fn without_a_ca_file_the_system_cas_are_trusted() {
     ] {
         server.add_flag(&flag);
     }
+    // Anyone can get a certificate from a public CA, and would be a client.
+    refuses(
+        server.flags(),
+        2,
+        &["--trusted-ca-file", "--client-cert-allowed-hostname"],
+    )
+    .await;
+    server.add_flag("--client-cert-allowed-hostname=127.0.0.1");
     server.start_by(with_system(common::serve_command(server.flags())));
     server.wait_until_led().await;
     says(&server.log_text(), &["any of the system's CAs"]);
@@ -405,7 +413,7 @@ async fn kubeadms_flags_start_a_member() {
 
 #[tokio::test]
 async fn a_certificate_from_a_system_ca_must_be_valid_for_a_members_address() {
-    const WHY: &str = "not valid for the member's peer address";
+    const WHY: &str = "valid for no member's peer address";
     let dir = common::fresh_dir("tls-stranger");
     let authority = Authority::new(dir.path(), "public");
     let peers = [(); 3].map(|()| format!("https://127.0.0.1:{}", free_port()));

@@ -80,6 +80,48 @@ async fn a_cluster_over_tls_needs_no_code_but_the_files() {
     }
 }
 
+#[tokio::test]
+async fn a_member_accepts_a_leader_that_was_added_while_it_was_down() {
+    let (authority, at) = (Authority::new(), addresses(4));
+    for (n, address) in (1..).zip(&at) {
+        authority.issue(&format!("n{n}"), &[host(address)]);
+    }
+    let (certs, dirs) = (authority.dir(), [(); 4].map(|()| TempDir::new()));
+    let start = async |n: usize| -> Node {
+        let started = guide::found(n as u64 + 1, &at[..3], listen(&at[n]), certs, dirs[n].path());
+        within(started).await.unwrap()
+    };
+    let (first, second, third) = (start(0).await, start(1).await, start(2).await);
+    status_when(&third.0, |now| now.leader.is_some()).await;
+    within(third.0.propose("a".into())).await.unwrap();
+    stop(third).await;
+
+    let new = NodeId(4);
+    status_when(&first.0, |now| now.leader.is_some_and(|id| id != NodeId(3))).await;
+    let add = MemberChange::AddLearner {
+        id: new,
+        promote: Promote::WhenCaughtUp,
+        member: Member::new("n4", at[3].as_str()),
+    };
+    within(first.0.change_membership(vec![add], true)).await.unwrap();
+    let joined = guide::join::<Count>("n4", &at[3], listen(&at[3]), &at[..1], certs, dirs[3].path());
+    let fourth = within(joined).await.unwrap();
+    status_when(&fourth.0, |now| now.membership.is_voter(new)).await;
+    // The promotion may not be committed yet.
+    within(async {
+        while first.0.transfer(Some(new)).await.is_err() {
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    })
+    .await;
+
+    let third = start(2).await;
+    status_when(&third.0, |now| now.leader == Some(new)).await;
+    for node in [first, second, third, fourth] {
+        stop(node).await;
+    }
+}
+
 #[test]
 fn the_guide_shows_the_code_that_is_tested_here() {
     let guide = include_str!("../../../docs/library/tls.md");
@@ -174,10 +216,15 @@ async fn a_certificate_speaks_only_for_the_member_that_it_names() {
         authority.issue("backup", &[]),
         authority.issue("second", &[host(&at[1])]),
     );
-    let moved = authority.issue("moved", &["127.0.0.99"]);
+    let moved = authority.issue("moved", &["127.0.0.99", host(&at[2])]);
+    let service = authority.issue("service", &["127.0.0.99"]);
+    let neighbor = authority.issue_to_client_at("neighbor", &[host(&at[1])]);
     for (with, from, said) in [
         (&client, 2, "a client certificate"),
         (&client, 0, "a client certificate"),
+        (&neighbor, 2, "a client certificate"),
+        (&service, 2, "--peer-cert-allowed-cn"),
+        (&service, 9, "--peer-cert-allowed-cn"),
         (
             &second,
             3,
@@ -193,6 +240,7 @@ async fn a_certificate_speaks_only_for_the_member_that_it_names() {
     }
     for shown in [
         r#"Certificate: "backup""#,
+        r#"--peer-cert-allowed-cn. Certificate: "service""#,
         r#"Certificate: "second" for ["127.0.0.3"]"#,
     ] {
         // The client has been refused with two greetings, and its address is the same.

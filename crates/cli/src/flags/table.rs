@@ -254,7 +254,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Tls, "cert-file", Text, "", "Server certificate chain in PEM format, for https:// client URLs."),
     as_etcd(Section::Tls, "key-file", Text, "", "Private key for --cert-file."),
     as_etcd(Section::Tls, "trusted-ca-file", Text, "", "CA certificates for verifying client certificates."),
-    as_etcd(Section::Tls, "client-cert-auth", Bool, "false", "Require client certificates, and authenticate users by their common name. --trusted-ca-file alone also requires certificates; without that file, the system's CAs are trusted."),
+    as_etcd(Section::Tls, "client-cert-auth", Bool, "false", "Require client certificates, and authenticate users by their common name. Needs --trusted-ca-file, which alone also requires certificates, or --client-cert-allowed-hostname, with which the system's CAs are trusted."),
     as_etcd(Section::Tls, "client-crl-file", Text, "", "Certificate revocation list for client certificates."),
     as_etcd(Section::Tls, "client-cert-allowed-hostname", List, "", "Accept only client certificates that are valid for one of these host names."),
     as_etcd(Section::Tls, "auto-tls", Bool, "false", "Serve clients with a generated self-signed certificate, which clients cannot verify."),

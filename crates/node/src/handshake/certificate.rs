@@ -1,14 +1,10 @@
-//! Whom a certificate may speak for. Over TLS, a dialler shows a certificate that an authority of the members
-//! has signed. Without a rule, the certificate of one member would be enough to vote as all of them.
+//! Which member a certificate may act as. The members' CA often signs the certificates of clients and of other
+//! services too, so its signature alone proves nothing.
 //!
-//! **The rule.** A certificate whose hosts are the address of exactly one member speaks for that member only.
-//! A client's certificate, which names no host and is not good for servers, speaks for none.
+//! **The rule.** A certificate must be valid for a member's peer address, have a member's name, or be allowed by the
+//! listener's settings. If its hosts are the address of exactly one member, it acts only as that member.
 //!
-//! Everything else speaks for any member, since nobody can tell for whom it was made: one certificate for all
-//! members, names with wildcards, names by which no member is listed (it has moved, or uses a proxy).
-//!
-//! A dialler that is not listed here passes, too. It may have been added a moment ago, and perhaps only it
-//! can tell this node so. An id that no member has is of no use to a liar: nobody counts its votes.
+//! The rule also covers a dialler that is not listed here, since a member follows an unknown leader.
 
 use core::net::IpAddr;
 use std::collections::BTreeMap;
@@ -32,19 +28,27 @@ pub struct Certificate {
     pub common_name: Option<String>,
     /// The host names and IP addresses for which it is valid.
     pub hosts: Vec<String>,
-    /// It was made for a client: it names no host, is not good for servers, and members here connect with
-    /// certificates that are.
+    /// It was made for a client: it names no host or is not valid for servers, and members here connect with
+    /// the certificates that they serve with.
     pub is_clients: bool,
+    /// The listener's settings identify it as a member's, whatever its hosts.
+    pub is_allowed: bool,
+    /// Anyone can get a certificate from its CA, so its common name proves nothing.
+    pub is_public: bool,
 }
 
 impl Certificate {
     /// Whether its holder may speak as the member `from`, or send an inquiry if `from` is 0. `members` are
-    /// those that the listener knows.
-    pub fn check(&self, from: NodeId, members: &BTreeMap<NodeId, About>) -> Result<(), Refusal> {
-        let is_called = |member: &About| {
-            let name = self.common_name.as_ref();
-            name.is_some_and(|name| !name.is_empty() && *name == member.name)
-        };
+    /// those that the listener knows, and `configured` are further addresses at which it expects members.
+    pub fn check(
+        &self,
+        from: NodeId,
+        members: &BTreeMap<NodeId, About>,
+        configured: &[String],
+    ) -> Result<(), Refusal> {
+        let name = self.common_name.as_ref();
+        let name = name.filter(|name| !name.is_empty() && !self.is_public);
+        let is_called = |member: &About| name == Some(&member.name);
         let claimed = members.get(&from);
         if claimed.is_some_and(is_called) {
             return Ok(());
@@ -53,31 +57,41 @@ impl Certificate {
             reached!("node.handshake.client_certificate");
             return Err(Refusal::ClientCertificate);
         }
-        let Some(claimed) = claimed.filter(|member| !member.addresses.is_empty()) else {
-            return Ok(());
-        };
-        if self
-            .hosts
-            .iter()
-            .any(|name| is_at(claimed, |host| covers(name, host)))
+        if let Some(claimed) = claimed.filter(|member| !member.addresses.is_empty())
+            && !self.is_valid_for(&claimed.addresses)
+            && let Some(owner) = self.owner(members)
         {
+            reached!("node.handshake.other_certificate");
+            return Err(Refusal::OtherCertificate { id: from, owner });
+        }
+        let is_of =
+            |member: &About| self.is_valid_for(&member.addresses) || (claimed.is_none() && is_called(member));
+        if self.is_allowed || self.is_valid_for(configured) || members.values().any(is_of) {
             return Ok(());
         }
+        reached!("node.handshake.unrelated_certificate");
+        Err(Refusal::UnrelatedCertificate)
+    }
+
+    /// Whether it is valid for the host of one of these peer addresses.
+    pub fn is_valid_for(&self, addresses: &[String]) -> bool {
+        let mut hosts = addresses.iter().map(|address| host_of(address));
+        hosts.any(|host| self.hosts.iter().any(|name| covers(name, host)))
+    }
+
+    /// The member whose address it names, if there is exactly one.
+    fn owner(&self, members: &BTreeMap<NodeId, About>) -> Option<NodeId> {
         let particular = |name: &&String| !EVERYWHERE.iter().any(|local| covers(name, local));
-        let named = |member: &About| {
+        let is_named = |address: &String| {
             let mut names = self.hosts.iter().filter(particular);
-            names.any(|name| is_at(member, |host| is_same(name, host)))
+            names.any(|name| is_same(name, host_of(address)))
         };
-        let mut others = members.iter().filter(|(_, member)| named(member));
-        match (others.next(), others.next()) {
-            (Some((owner, _)), None) => {
-                reached!("node.handshake.other_certificate");
-                Err(Refusal::OtherCertificate {
-                    id: from,
-                    owner: *owner,
-                })
-            }
-            _ => Ok(()),
+        let mut named = members
+            .iter()
+            .filter(|(_, member)| member.addresses.iter().any(is_named));
+        match (named.next(), named.next()) {
+            (Some((owner, _)), None) => Some(*owner),
+            _ => None,
         }
     }
 }
@@ -93,13 +107,11 @@ impl fmt::Display for Certificate {
     }
 }
 
-/// Whether one of the member's addresses has such a host.
-fn is_at(member: &About, host: impl Fn(&str) -> bool) -> bool {
-    member.addresses.iter().any(|address| host(host_of(address)))
-}
-
-/// The host of `host:port`, with or without a scheme before it.
+/// The host of `host:port`, with or without a scheme before it. A Unix domain socket counts as `localhost`.
 fn host_of(address: &str) -> &str {
+    if address.starts_with("unix://") || address.starts_with("unixs://") {
+        return "localhost";
+    }
     let address = address.rsplit_once("//").map_or(address, |(_, rest)| rest);
     let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
     host.trim_start_matches('[').trim_end_matches(']')
@@ -137,7 +149,7 @@ mod tests {
         Certificate {
             common_name: Some(common_name.to_owned()),
             hosts: hosts.iter().map(|host| (*host).to_owned()).collect(),
-            is_clients: false,
+            ..Certificate::default()
         }
     }
 
@@ -145,7 +157,7 @@ mod tests {
     fn passes(certificate: &Certificate, addresses: [&str; 3]) -> bool {
         let members = (1..).map(NodeId).zip(["n1", "n2", "n3"].iter().zip(addresses));
         let members = members.map(|(id, (name, address))| (id, at(name, &[address])));
-        certificate.check(NodeId(1), &members.collect()).is_ok()
+        certificate.check(NodeId(1), &members.collect(), &[]).is_ok()
     }
 
     const HOSTS: [&str; 3] = ["https://n1.eu:2380", "https://n2.eu:2380", "https://n3.us:2380"];
@@ -176,14 +188,19 @@ mod tests {
             ),
             ("a wildcard", "any", &["*.eu"], HOSTS),
             ("a wildcard, and a member elsewhere", "any", &["*.us"], HOSTS),
-            ("new names, or a new address", "any", &["new.eu"], HOSTS),
+            ("a new address, by its name", "n1", &["new.eu"], HOSTS),
+            (
+                "a socket",
+                "any",
+                &["localhost"],
+                ["unixs:///run/n1", "b:1", "c:1"],
+            ),
             (
                 "at the former address of another, by its name",
                 "n1",
                 &["n2.eu"],
                 HOSTS,
             ),
-            ("no host at all", "any", &[], HOSTS),
             (
                 "one machine",
                 "n2",
@@ -202,10 +219,40 @@ mod tests {
     }
 
     #[test]
-    fn a_dialler_that_is_not_listed_or_has_no_address_yet_passes() {
+    fn a_certificate_for_no_members_address_needs_the_settings_or_a_private_name() {
+        let members = BTreeMap::from([(NodeId(1), at("n1", &["n1.eu:1"]))]);
+        for hosts in [&[][..], &["app.eu", "localhost", "127.0.0.1"], &["*.us"]] {
+            for from in [0, 1, 9].map(NodeId) {
+                let check = |shown: Certificate| shown.check(from, &members, &[]);
+                let (other, named) = (certificate("app", hosts), certificate("n1", hosts));
+                assert_eq!(check(other.clone()), Err(Refusal::UnrelatedCertificate));
+                assert_eq!(
+                    check(Certificate {
+                        is_allowed: true,
+                        ..other
+                    }),
+                    Ok(())
+                );
+                assert_eq!(check(named.clone()), Ok(()));
+                let public = Certificate {
+                    is_public: true,
+                    ..named
+                };
+                assert_eq!(check(public), Err(Refusal::UnrelatedCertificate));
+            }
+        }
+        let moved = certificate("any", &["new.eu"]);
+        assert_eq!(moved.check(NodeId(1), &members, &["new.eu:1".to_owned()]), Ok(()));
+    }
+
+    #[test]
+    fn a_dialler_that_is_not_listed_or_has_no_address_yet_passes_with_a_members_certificate() {
         let members = BTreeMap::from([(NodeId(1), at("", &[])), (NodeId(2), at("n2", &["n2:1"]))]);
         for from in [0, 1, 9] {
-            assert_eq!(certificate("any", &["n2"]).check(NodeId(from), &members), Ok(()));
+            assert_eq!(
+                certificate("any", &["n2"]).check(NodeId(from), &members, &[]),
+                Ok(())
+            );
         }
     }
 
@@ -223,7 +270,7 @@ mod tests {
             ("n1", 1, true),
         ] {
             assert_eq!(
-                of_client(name).check(NodeId(from), &members).is_ok(),
+                of_client(name).check(NodeId(from), &members, &[]).is_ok(),
                 passes,
                 "{name} as {from}"
             );
@@ -246,7 +293,7 @@ mod tests {
             (id, at("", &["a.one:1", "b.one:1", "127.0.0.3:1"])),
             (owner, at("n2", &["a.two:1", "b.two:1"])),
         ]);
-        let check = |host| certificate("", &["b.two", host]).check(id, &members);
+        let check = |host| certificate("", &["b.two", host]).check(id, &members, &[]);
         for host in ["a.one", "b.one", "*.one", "127.0.0.3"] {
             assert_eq!(check(host), Ok(()), "{host}");
         }

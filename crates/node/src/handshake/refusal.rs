@@ -58,10 +58,19 @@ pub enum Refusal {
     },
     /// The dialler shows the certificate of a client.
     #[error(
-        "the peer presented a client certificate, which names no host and lacks `serverAuth`. A member \
-         needs a certificate that is valid for the host in its peer address"
+        "the peer presented a client certificate, which names no host or lacks `serverAuth`. A member \
+         needs a certificate that is valid for the host in its peer address. To accept this one, list the \
+         members' common names in --peer-cert-allowed-cn"
     )]
     ClientCertificate,
+    /// Nothing ties the dialler's certificate to a member.
+    #[error(
+        "the peer presented a certificate that is valid for no member's peer address: add the member or \
+         update its peer URL first, or issue it a certificate for its registered address. To accept this \
+         one, add its address to the listener's --initial-cluster, or list the members' common names in \
+         --peer-cert-allowed-cn"
+    )]
+    UnrelatedCertificate,
     /// The dialler shows the certificate of another member.
     #[error(
         "the peer presented the certificate of member {:x}, but claims to be member {:x}: issue it a \
@@ -223,7 +232,7 @@ impl Refusal {
     pub fn is_about_the_certificate(&self) -> bool {
         matches!(
             self,
-            Refusal::ClientCertificate | Refusal::OtherCertificate { .. }
+            Refusal::ClientCertificate | Refusal::UnrelatedCertificate | Refusal::OtherCertificate { .. }
         )
     }
 
@@ -249,6 +258,7 @@ impl Refusal {
             | WrongMember { .. }
             | Impostor { .. }
             | ClientCertificate
+            | UnrelatedCertificate
             | OtherCertificate { .. }
             | Lane
             | Features { .. }

@@ -1,11 +1,10 @@
 //! The peer listener of a process whose node has not started. It says what the process is waiting for, and
 //! accepts no member.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::NodeId;
 use quorate_env::JoinSet;
 use quorate_node::handshake::{Answer, Stranger, Verdict};
 use quorate_node::rejoin::{Applicant, Data, Question, Reply};
@@ -13,9 +12,7 @@ use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::survey::MAX_CONTACTS;
-use crate::host::peer::listen::{
-    Listener, TIMEOUT, certificate_of, is_stranger, read_greeting, write_flushed,
-};
+use crate::host::peer::listen::{Listener, TIMEOUT, certificate_of, read_greeting, write_flushed};
 use crate::host::pending_connections::Place;
 use crate::host::transport::{Accepted, Stream, Transport};
 
@@ -90,9 +87,10 @@ impl Shared {
         drop(place);
         let Ok((Ok(hello), history)) = read else { return };
         let certificate = certificate_of(&*stream);
-        let is_peer = certificate.is_none_or(|shown| shown.check(NodeId::ZERO, &BTreeMap::new()).is_ok());
-        // The leader may be a member that the configuration does not list, so any peer gets a reply.
-        let is_trusted = is_peer && !is_stranger(&*stream, || self.contacts.clone());
+        // The leader may be a member that the configuration does not list, and there is no membership to check it against.
+        let is_peer = certificate.as_ref().is_none_or(|shown| !shown.is_clients);
+        let is_trusted =
+            is_peer && certificate.is_none_or(|shown| !shown.is_public || shown.is_valid_for(&self.contacts));
         let (applicant, question) = (&self.applicant, Question::of(&hello));
         if is_trusted && hello.info.served.yet() {
             self.visitors.send_modify(|visitors| {

@@ -172,6 +172,11 @@ impl Site {
     pub(crate) fn share<S: StateMachine>(&self, opened: &Opened<S>) -> (Arc<Shared<S>>, Links) {
         let config = &self.config;
         let links = Links::new(config.id);
+        let configured = config
+            .members
+            .iter()
+            .map(|(id, member)| (*id, member.addresses.clone()));
+        links.set_configured_addresses(configured.collect());
         links.set_history(opened.node.history().cloned().unwrap_or_default());
         let raft = opened.node.raft();
         // Removed members are refused from the beginning. Only founders dial before the driver runs, since the

@@ -65,11 +65,21 @@ impl Authority {
 
     /// The same with a defect. It replaces the files of an earlier certificate with this name.
     pub fn issue_with(&self, name: &str, hosts: &[&str], defect: Option<Defect>) -> TlsOptions {
+        self.sign(name, hosts, !hosts.is_empty(), defect)
+    }
+
+    /// A certificate that names hosts, but lacks `serverAuth`.
+    #[allow(dead_code, reason = "the server's tests include this file too")]
+    pub fn issue_to_client_at(&self, name: &str, hosts: &[&str]) -> TlsOptions {
+        self.sign(name, hosts, false, None)
+    }
+
+    fn sign(&self, name: &str, hosts: &[&str], serves: bool, defect: Option<Defect>) -> TlsOptions {
         let hosts: Vec<String> = hosts.iter().map(|host| (*host).to_owned()).collect();
-        let mut params = CertificateParams::new(hosts.clone()).unwrap();
+        let mut params = CertificateParams::new(hosts).unwrap();
         params.distinguished_name.push(DnType::CommonName, name);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-        if !hosts.is_empty() {
+        if serves {
             params
                 .extended_key_usages
                 .push(ExtendedKeyUsagePurpose::ServerAuth);

@@ -49,6 +49,8 @@ fn certificates() -> Vec<Certificate> {
         valid("wildcard", &["*.members.test"]),
         valid("peer", &[]),
         valid("n2", &[]),
+        valid("dials", &[]),
+        valid("application", &["application.test", "localhost", "127.0.0.1"]),
         // A common name is not a host name.
         valid(HOSTS[1], &[]),
     ];
@@ -79,17 +81,27 @@ impl Certificate {
         self.is_trusted(setting) && self.defect != Some(Defect::OnlyForServers)
     }
 
-    /// Whether its holder is told who the members are.
+    /// Whether it could be a member's, and the settings or its hosts say that it is.
+    fn is_a_members(&self, setting: Setting) -> bool {
+        let is_allowed = match setting {
+            Setting::Nothing | Setting::RevocationList => false,
+            Setting::AllowedCommonName(_) | Setting::AllowedHostname(_) => true,
+            Setting::SeparateClientCertificate => self.name == "dials",
+        };
+        self.may_connect(setting) && (is_allowed || HOSTS.iter().any(|host| self.hosts.contains(host)))
+    }
+
+    /// Whether its holder is told who the members are, and may claim an ID that is not listed.
     fn may_inquire(&self, setting: Setting) -> bool {
-        let admits_clients = !matches!(setting, Setting::Nothing | Setting::RevocationList);
-        self.may_connect(setting) && (admits_clients || !self.hosts.is_empty())
+        let is_named = self.name == "n2" && setting == Setting::SeparateClientCertificate;
+        self.is_a_members(setting) || (self.may_connect(setting) && is_named)
     }
 
     fn may_act_as(&self, member: u64, setting: Setting) -> bool {
         let owners = Vec::from_iter((1..).zip(HOSTS).filter(|(_, host)| self.hosts.contains(host)));
         let is_anothers = matches!(owners[..], [(owner, _)] if owner != member);
         let is_named = self.name == format!("n{member}");
-        (self.may_connect(setting) && is_named) || (self.may_inquire(setting) && !is_anothers)
+        (self.may_connect(setting) && is_named) || (self.is_a_members(setting) && !is_anothers)
     }
 }
 
@@ -159,6 +171,14 @@ async fn check_all_certificates(setting: Setting) {
 
         let reply = ask(&with, &at[0], Question::Survey, &at[1]).await;
         assert_eq!(reply.is_some(), may_inquire, "{case}: {reply:?}");
+
+        // It could pose as a leader that was added while this member was down.
+        let answer = greet(&with, &at[0], 9).await;
+        assert_eq!(
+            matches!(answer, Ok(Answer::Accepted)),
+            may_inquire,
+            "{case} as an unlisted member: {answer:?}"
+        );
 
         for (member, address) in (1..).zip(&at).skip(1) {
             let may_act = certificate.may_act_as(member, setting);

@@ -107,6 +107,8 @@ struct State {
     refused_by: BTreeSet<NodeId>,
     /// This node's addresses in its own configuration. Greetings name them before those in the log.
     own_addresses: Vec<String>,
+    /// All addresses in this node's configuration, including those of members that its log does not have yet.
+    configured_addresses: BTreeMap<NodeId, Vec<String>>,
     was_refused: bool,
     /// `None` before the network has started, and after it has ended.
     dialing: Option<Arc<Dialing>>,
@@ -437,7 +439,24 @@ impl Links {
         let Some(certificate) = certificate else {
             return Ok(());
         };
-        certificate.check(hello.from, &self.lock().described(hello.from, myself))
+        let members = self.lock().described(hello.from, myself);
+        let mut addresses = self.addresses_for(NodeId::ZERO, myself);
+        if !members.contains_key(&hello.from) {
+            let state = self.lock();
+            let removed = state.removed.borrow();
+            let configured = state
+                .configured_addresses
+                .iter()
+                .filter(|(id, _)| !removed.contains(id));
+            addresses.extend(configured.flat_map(|(_, addresses)| addresses.clone()));
+        }
+        certificate.check(hello.from, &members, &addresses)
+    }
+
+    /// Accepts an unknown dialler with a certificate for these addresses. An operator can thus name a member that this node has missed, when
+    /// none of the members that it knows is left to ask.
+    pub(crate) fn set_configured_addresses(&self, addresses: BTreeMap<NodeId, Vec<String>>) {
+        self.lock().configured_addresses = addresses;
     }
 
     /// The known addresses of this member, or of all members if it is not listed here. Addresses that a
@@ -783,6 +802,25 @@ mod tests {
         for unlisted in [0, 9] {
             assert_eq!(links.addresses_for(NodeId(unlisted), &myself()), ["n2:1", "n3:1"]);
         }
+    }
+
+    #[test]
+    fn a_member_that_only_the_configuration_lists_may_use_its_certificate() {
+        let links = Links::new(NodeId(1));
+        let hello = Hello {
+            from: NodeId(4),
+            ..myself().greet(NodeId(1), Lane::Control)
+        };
+        let certificate = Certificate {
+            hosts: vec!["n4".to_owned()],
+            ..Certificate::default()
+        };
+        let check = || links.check_certificate(&hello, Some(&certificate), &myself());
+        assert_eq!(check(), Err(Refusal::UnrelatedCertificate));
+        links.set_configured_addresses([(NodeId(5), vec!["n4:1".to_owned()])].into());
+        assert_eq!(check(), Ok(()));
+        links.set_members(BTreeMap::new(), Membership::of([]), [NodeId(5)].into());
+        assert_eq!(check(), Err(Refusal::UnrelatedCertificate));
     }
 
     #[test]

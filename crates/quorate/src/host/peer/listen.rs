@@ -11,7 +11,7 @@ use bytes::Bytes;
 use quorate_base::{GroupId, Index, NodeId};
 use quorate_env::JoinSet;
 use quorate_node::event::Event;
-use quorate_node::handshake::{Answer, Certificate, Hello, Refusal, Stranger, Verdict, Welcome};
+use quorate_node::handshake::{Answer, Hello, Refusal, Stranger, Verdict};
 use quorate_node::history::History;
 use quorate_node::known_peers::durable_term;
 use quorate_node::message::PeerMessage;
@@ -33,7 +33,7 @@ use super::{Lane, MAX_FRAME};
 use crate::data_dir::kind::Kind;
 use crate::host::pending_connections::{PendingConnections, Place, host_of};
 #[cfg(feature = "tls")]
-pub(crate) use crate::host::tls::{certificate_of, is_stranger};
+pub(crate) use crate::host::tls::certificate_of;
 use crate::host::transport::{Accepted, Stream, Transport};
 use crate::host::wakers::when_woken;
 use crate::host::work::{Report, Reports};
@@ -52,10 +52,6 @@ const MAX_COMPLAINTS: usize = 64;
 /// A frame that has begun must make progress in every period of this length, at this many bytes a second.
 /// Heartbeats alone bring a tenth of that, and Raft cannot work on a slower link.
 pub(super) const PROGRESS: (Duration, usize) = (Duration::from_secs(5), 8 << 10);
-
-/// Why a dialler with a certificate from one of the system's CAs is refused.
-const STRANGER: &str = "the certificate is not valid for the member's peer address, which is required when the system's CAs are \
-                        trusted: add the member first and use a certificate for its host, or configure a CA file or allowed names";
 
 /// Why a dialler of another [`Kind`] is refused.
 const OTHER_KIND: &str = "one of the two members was started with `start_groups` and the other with `start`: start all \
@@ -238,17 +234,16 @@ impl Listener {
             .ok()
             .and_then(|hello| Kind::unmark(&mut hello.features).filter(|_| !hello.is_inquiry()));
         let certificate = certificate_of(&**stream);
+        let certified = match &hello {
+            Ok(hello) => self.check_certificate(hello, certificate.as_ref()).await,
+            Err(refusal) => Err(*refusal),
+        };
         // What either side remembers of the other's ID means nothing if they belong to different histories.
-        if let Ok(hello) = &hello {
-            let is_trusted = self
-                .links
-                .check_certificate(hello, certificate.as_ref(), &self.myself)
-                .is_ok()
-                && !is_stranger(&**stream, || self.links.addresses_for(hello.from, &self.myself));
-            if let Some(stranger) = self.compare_histories(hello, &history, is_trusted) {
-                let _ = write_flushed(stream, &stranger.encode()).await;
-                return Err(stranger.to_string());
-            }
+        if let Ok(hello) = &hello
+            && let Some(stranger) = self.compare_histories(hello, &history, certified.is_ok())
+        {
+            let _ = write_flushed(stream, &stranger.encode()).await;
+            return Err(stranger.to_string());
         }
         // This comes next, so that a member learns of its removal when its address is no longer listed.
         let hello = hello.and_then(|hello| {
@@ -262,30 +257,16 @@ impl Listener {
             let _ = write_answer(stream, &Answer::Refused { verdict, why }).await;
             return Err(OTHER_KIND.to_owned());
         }
-        if let Ok(hello) = &hello
-            && is_stranger(&**stream, || self.links.addresses_for(hello.from, &self.myself))
-        {
-            let (verdict, why) = (Verdict::Retry, STRANGER.to_owned());
-            // The refusal is logged whether or not the dialler gets it.
-            let _ = write_answer(stream, &Answer::Refused { verdict, why }).await;
-            return Err(format!(
-                "{STRANGER}. Certificate: {}",
-                certificate.unwrap_or_default()
-            ));
-        }
+        let hello = hello.and_then(|hello| certified.map(|()| hello));
         if let Ok(hello) = &hello
             && let Some(question) = Question::of(hello)
-            && self
-                .links
-                .check_certificate(hello, certificate.as_ref(), &self.myself)
-                .is_ok()
         {
             return Ok(Greeted::Applicant(hello.clone(), question));
         }
         let answered = match &hello {
-            Ok(hello) if hello.is_inquiry() => self.welcome(hello, certificate.as_ref()).map(Answer::Welcome),
+            Ok(hello) if hello.is_inquiry() => self.links.welcome(&self.myself).map(Answer::Welcome),
             Ok(hello) => self
-                .admit(hello, certificate.as_ref(), stream)
+                .admit(hello, stream)
                 .await
                 .map_err(gone)?
                 .map(|()| Answer::Accepted),
@@ -336,23 +317,11 @@ impl Listener {
         both.is_some_and(|(meant, ours)| !meant.addresses.iter().any(|it| ours.addresses.contains(it)))
     }
 
-    /// The membership, for a node that may ask.
-    fn welcome(&self, hello: &Hello, certificate: Option<&Certificate>) -> Result<Welcome, Refusal> {
-        self.links.check_certificate(hello, certificate, &self.myself)?;
-        self.links.welcome(&self.myself)
-    }
-
-    /// Whether this dialler, whose greeting has passed [`Links::check`], is accepted. If so, that is recorded.
+    /// Whether this dialler, whose greeting and certificate have passed the checks, is accepted. If so, that is recorded.
     /// The outer error says that it has not waited for the answer.
-    async fn admit(
-        &self,
-        hello: &Hello,
-        certificate: Option<&Certificate>,
-        stream: &mut Box<dyn Stream>,
-    ) -> io::Result<Result<(), Refusal>> {
-        let checked = self.links.check_certificate(hello, certificate, &self.myself);
-        if let Err(refusal) = checked.and(Lane::from_byte(hello.lane).ok_or(Refusal::Lane)) {
-            return Ok(Err(refusal));
+    async fn admit(&self, hello: &Hello, stream: &mut Box<dyn Stream>) -> io::Result<Result<(), Refusal>> {
+        if Lane::from_byte(hello.lane).is_none() {
+            return Ok(Err(Refusal::Lane));
         }
         // While this member tries to reach a clone's original, another may succeed and stop the clone. A record of
         // the clone's start would then evict the original, although the clone has never taken part.
@@ -487,15 +456,9 @@ pub(crate) async fn write_flushed(stream: &mut Box<dyn Stream>, bytes: &[u8]) ->
     stream.flush().await
 }
 
-/// Without TLS no CA is trusted.
-#[cfg(not(feature = "tls"))]
-pub(crate) fn is_stranger(_: &dyn Stream, _: impl FnOnce() -> Vec<String>) -> bool {
-    false
-}
-
 /// Without TLS there are no certificates.
 #[cfg(not(feature = "tls"))]
-pub(crate) fn certificate_of(_: &dyn Stream) -> Option<Certificate> {
+pub(crate) fn certificate_of(_: &dyn Stream) -> Option<quorate_node::handshake::Certificate> {
     None
 }
 

@@ -20,6 +20,7 @@ use crate::metrics::Metrics;
 
 mod admission;
 mod attempts;
+mod certificates;
 mod dial;
 mod frame;
 pub(crate) mod inquire;

@@ -22,9 +22,6 @@ pub(super) struct Contents {
     /// It is good for servers, and for whoever connects to them.
     pub for_servers: bool,
     pub for_clients: bool,
-    /// It has `serverAuth`, or is of version 3 and has no extended key usage. Version 1 and
-    /// `anyExtendedKeyUsage` are good for servers too, but are commonly issued to clients.
-    pub is_made_for_servers: bool,
 }
 
 /// The common name of a certificate's subject.
@@ -52,9 +49,6 @@ impl Contents {
             not_after: time(not_after),
             for_servers: Purpose::Server.is_allowed_by(&cert),
             for_clients: Purpose::Client.is_allowed_by(&cert),
-            is_made_for_servers: cert
-                .has_usage(Purpose::Server.usage())
-                .unwrap_or(!cert.is_version_1),
         })
     }
 

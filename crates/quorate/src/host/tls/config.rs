@@ -61,6 +61,8 @@ pub(super) struct Configs {
     pub client: Arc<ClientConfig>,
     /// When the first certificate of this side expires.
     pub expires: Option<SystemTime>,
+    /// The common name of the certificate for outgoing connections, if that is a separate one.
+    pub client_name: Option<String>,
 }
 
 /// Of the key exchange groups that both sides have, rustls picks the strongest. That is slow to compute and
@@ -101,17 +103,20 @@ impl TlsOptions {
         }
     }
 
-    /// Whether members may connect with certificates that look like a client's: because this member does so
-    /// itself, or because the options name the certificates to accept.
-    pub(super) fn allow_clients_certificates(&self) -> bool {
-        let separate = self.client_identity.is_some() && self.client_identity != self.identity;
-        separate || !self.allowed_common_names.is_empty() || !self.allowed_hostnames.is_empty()
+    /// Whether outgoing connections have a certificate of their own, which may look like a client's.
+    pub(super) fn has_separate_client_identity(&self) -> bool {
+        self.client_identity.is_some() && self.client_identity != self.identity
+    }
+
+    /// Whether the options name the certificates to accept.
+    pub(super) fn restricts_names(&self) -> bool {
+        !self.allowed_common_names.is_empty() || !self.allowed_hostnames.is_empty()
     }
 
     /// Whether the holder of any certificate from one of the system's CAs may connect to this side.
-    pub(super) fn admits_the_public(&self) -> bool {
-        let is_restricted = !self.allowed_common_names.is_empty() || !self.allowed_hostnames.is_empty();
-        self.trusts_system() && self.identity.is_some() && !is_restricted
+    #[doc(hidden)]
+    pub fn admits_the_public(&self) -> bool {
+        self.trusts_system() && self.identity.is_some() && !self.restricts_names()
     }
 
     fn trusts_system(&self) -> bool {
@@ -169,7 +174,10 @@ impl TlsOptions {
                 all_groups: Arc::new(self.server(provider.clone(), own, trust.clone())?),
             })
         };
+        let separate = outgoing.as_ref().filter(|_| self.has_separate_client_identity());
+        let client_name = separate.and_then(|own| super::common_name(own.cert.first()?));
         Ok(Configs {
+            client_name: client_name.filter(|name| !name.is_empty()),
             server: own.map(server).transpose()?,
             client: Arc::new(self.client(provider, outgoing, trust)?),
             expires: expires.into_iter().flatten().min(),

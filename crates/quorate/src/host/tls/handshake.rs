@@ -119,6 +119,11 @@ impl Tls {
         self.configs().expires
     }
 
+    /// See [`Configs::client_name`].
+    pub(super) fn client_name(&self) -> Option<String> {
+        self.configs().client_name
+    }
+
     /// Begins the handshake of an accepted connection. Dropping the [`Handshake`] ends the connection. If too
     /// many handshakes wait for an answer of their client, the oldest of them fails.
     pub fn accept<T>(&self, stream: T) -> Handshake<T>

@@ -46,7 +46,7 @@ pub use files::TlsError;
 // For the server, which signs tokens.
 pub use handshake::{Handshake, Tls, close};
 pub use transport::TlsTransport;
-pub(crate) use transport::{certificate_of, is_stranger};
+pub(crate) use transport::certificate_of;
 #[doc(hidden)]
 pub use {
     certificate::encoded_subject,

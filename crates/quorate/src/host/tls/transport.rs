@@ -10,12 +10,10 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use quorate_node::handshake::Certificate;
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::server::TlsStream;
 
 use super::certificate::Contents;
-use super::verify::verify_name;
 use super::{Handshake, Tls, TlsError, TlsOptions, explain};
 use crate::host::transport::{Accepted, Connecting, SOCKET_SCHEME, Stream, TcpTransport, Transport};
 use crate::host::unix_socket::UnixSocket;
@@ -151,8 +149,7 @@ impl Transport for TlsTransport {
             let Accepted { stream, from } = accepted;
             let stream = Box::new(Accepting {
                 state: State::Handshake(self.tls.accept(stream)),
-                clients_certificates: self.tls.options().allow_clients_certificates(),
-                admits_the_public: self.tls.options().admits_the_public(),
+                tls: self.tls.clone(),
             });
             Ok(Accepted { stream, from })
         })
@@ -173,8 +170,7 @@ pub(crate) fn certificate_of(stream: &dyn Stream) -> Option<Certificate> {
     let stream: &dyn Any = stream;
     let Accepting {
         state: State::Connected(stream),
-        clients_certificates,
-        ..
+        tls,
     } = stream.downcast_ref()?
     else {
         return None;
@@ -183,7 +179,7 @@ pub(crate) fn certificate_of(stream: &dyn Stream) -> Option<Certificate> {
     let Some(Contents {
         common_name,
         hosts,
-        is_made_for_servers,
+        for_servers,
         ..
     }) = Contents::of(shown)
     else {
@@ -193,55 +189,24 @@ pub(crate) fn certificate_of(stream: &dyn Stream) -> Option<Certificate> {
             ..Certificate::default()
         });
     };
+    let options = tls.options();
+    let (is_restricted, is_public) = (options.restricts_names(), options.admits_the_public());
+    let may_look_like_a_clients = is_restricted || options.has_separate_client_identity();
+    let is_like_own = !is_public && common_name.is_some() && common_name == tls.client_name();
     Some(Certificate {
-        is_clients: hosts.is_empty() && !is_made_for_servers && !clients_certificates,
+        is_clients: (hosts.is_empty() || !for_servers) && !may_look_like_a_clients,
+        is_allowed: is_restricted || is_like_own,
+        is_public,
         common_name,
         hosts,
     })
-}
-
-/// Whether nothing ties the other side of an accepted connection to the cluster: the handshake accepts any
-/// certificate from the system's CAs, and this one is valid for none of the `addresses`.
-pub(crate) fn is_stranger(stream: &dyn Stream, addresses: impl FnOnce() -> Vec<String>) -> bool {
-    let stream: &dyn Any = stream;
-    let Some(Accepting {
-        state,
-        admits_the_public: true,
-        ..
-    }) = stream.downcast_ref()
-    else {
-        return false;
-    };
-    let State::Connected(stream) = state else {
-        return true;
-    };
-    let Some([shown, ..]) = stream.get_ref().1.peer_certificates() else {
-        return true;
-    };
-    let is_covered = |address: &String| {
-        ServerName::try_from(host_of(address)).is_ok_and(|host| verify_name(shown, &host).is_ok())
-    };
-    !addresses().iter().any(is_covered)
-}
-
-/// The host for which the certificate of a member at this address must be valid.
-fn host_of(address: &str) -> &str {
-    let (scheme, rest) = address.split_once("://").unwrap_or(("", address));
-    if scheme.starts_with("unix") {
-        return "localhost";
-    }
-    let host = rest.rsplit_once(':').map_or(rest, |(host, _)| host);
-    host.trim_start_matches('[').trim_end_matches(']')
 }
 
 /// An accepted connection. Its handshake is part of the first read, so that a stranger who says nothing keeps
 /// no member waiting.
 struct Accepting {
     state: State,
-    /// Members may connect with certificates like those of clients.
-    clients_certificates: bool,
-    /// Anybody can obtain a certificate that passes the handshake.
-    admits_the_public: bool,
+    tls: Arc<Tls>,
 }
 
 enum State {

@@ -410,7 +410,7 @@ fn a_flaw_hides_neither_the_hosts_nor_the_usages() {
         assert_eq!(verdict([cert.clone()]).to_ascii_lowercase(), 'c');
         let contents = Contents::of(&cert.encode().into()).unwrap();
         assert_eq!(
-            (contents.hosts, contents.is_made_for_servers),
+            (contents.hosts, contents.for_servers),
             (vec![HOST.to_owned()], false)
         );
     }
