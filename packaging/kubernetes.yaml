@@ -17,6 +17,50 @@ spec:
     matchLabels: {app: quorate}
 ---
 apiVersion: v1
+kind: ServiceAccount
+metadata:
+  name: quorate-jobs
+  labels:
+    app: quorate
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+---
+# The Job below adds state=existing once the cluster has a quorum. From then on, pods with empty volumes neither bootstrap
+# nor restore. Applying this object again leaves that entry alone.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: quorate-formed
+  labels:
+    app: quorate
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: Role
+metadata:
+  name: quorate-jobs
+  labels:
+    app: quorate
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+rules:
+  - {apiGroups: [""], resources: [configmaps], resourceNames: [quorate-formed], verbs: [patch]}
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: RoleBinding
+metadata:
+  name: quorate-jobs
+  labels:
+    app: quorate
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: quorate-jobs}
+subjects:
+  # Without a namespace, this is the binding's own.
+  - {kind: ServiceAccount, name: quorate-jobs}
+---
+apiVersion: v1
 kind: Service
 metadata:
   name: quorate
@@ -164,3 +208,47 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
+---
+# It deletes itself, since a Job cannot be updated.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: quorate-formed
+  labels:
+    app: quorate
+    app.kubernetes.io/name: quorate
+    app.kubernetes.io/instance: "quorate"
+spec:
+  ttlSecondsAfterFinished: 0
+  template:
+    metadata:
+      labels:
+        app.kubernetes.io/name: quorate-job
+        app.kubernetes.io/instance: "quorate"
+    spec:
+      restartPolicy: Never
+      automountServiceAccountToken: true
+      serviceAccountName: quorate-jobs
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      containers:
+        - name: formed
+          image: quorate
+          args: ["quorate","debug","chart","record-formed","quorate-formed"]
+          env:
+            - {name: ETCDCTL_ENDPOINTS, value: "http://quorate-0.quorate-members:2379,http://quorate-1.quorate-members:2379,http://quorate-2.quorate-members:2379"}
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+            limits: {memory: 128Mi}
+          imagePullPolicy: IfNotPresent
+          terminationMessagePolicy: FallbackToLogsOnError
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}

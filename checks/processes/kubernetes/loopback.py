@@ -4,14 +4,19 @@ No controllers or hooks run. Where a check needs pods, it runs their commands wi
 """
 
 import argparse
+import base64
 import json
 import os
 import re
+import socket
+import ssl
 import sys
 from contextlib import ExitStack
 from pathlib import Path
+from urllib.parse import urlsplit
 
 from checks.support.harness import ROOT, Member, Place, Report, environment, free_port, on_loopback
+from checks.support.harness.certificates import Authority
 from checks.processes.kubernetes.control_plane import Api, start_api_server
 from checks.processes.kubernetes.pod import expand
 from checks.processes.kubernetes.release import Done
@@ -20,6 +25,7 @@ from checks.processes.kubernetes.support import CHART, DEADLINE, Json, attempt, 
 # The selector of a release `etcd` of Bitnami's chart.
 BITNAMI = {"app.kubernetes.io/name": "etcd", "app.kubernetes.io/instance": "etcd"}
 PASSWORD = "s3cret"
+AUTH = "--set=auth.rootPasswordSecret=quorate-root"
 
 
 class Namespace:
@@ -56,13 +62,13 @@ def render(*values: str) -> Done:
     return attempt("helm", "template", "quorate", CHART, *(f"--set={value}" for value in values))
 
 
-def files(_: Namespace) -> None:
+def files(namespace: Namespace) -> None:
     run(ROOT / "packaging/helm/manifest", "--check")
     run("helm", "lint", "--strict", CHART)
     examples = re.findall(r"```yaml\n(# values.yaml\n.*?)```", (CHART / "README.md").read_text(), re.S)
     require(examples, "the README has no examples")
     for example in examples:
-        run("helm", "template", "quorate", CHART, "--values=-", stdin=example)
+        run("helm", "install", "quorate", CHART, f"--namespace={namespace.name}", "--dry-run=server", "--disable-openapi-validation", "--values=-", stdin=example)
 
 
 def storage_class(_: Namespace) -> None:
@@ -113,14 +119,163 @@ def aliases(_: Namespace) -> None:
     refused(render("service.aliases={quorate-members}"), "which the chart controls")
 
 
-class Move:
-    """The steps of "Replace Bitnami's etcd" in the manual, from a real etcd with authentication."""
+class Pods:
+    """Runs the commands of a release's containers."""
 
     def __init__(self, namespace: Namespace, cleanup: ExitStack) -> None:
         self.namespace, self.cleanup = namespace, cleanup
+        self.members: list[Member] = []
+        # Replacements for further addresses in the commands.
+        self.addresses: dict[str, str] = {}
+
+    def create_volumes(self, name: str) -> None:
+        self.volumes = self.namespace.directory / name
+        self.volumes.mkdir()
+        self.places = on_loopback(str(self.volumes))
+        # The chart's certificate is for the pods' names, which do not resolve here.
+        Authority(str(self.volumes)).issue("tls", "127.0.0.1")
+
+    def command(self, container: Json, ordinal: int = 0) -> list[str]:
+        """The container's command, with local addresses and paths."""
+        place, env = self.places[ordinal], {"POD_NAME": f"quorate-{ordinal}", "POD_NAMESPACE": self.namespace.name}
+        local = self.addresses | {"=/data/quorate": f"={place.data_dir}", "=/migration": f"={self.volumes}", "=/peer-tls": f"={self.volumes}"}
+        for host, at in [("0.0.0.0", place), *((f"quorate-{k}.quorate-members", at) for k, at in enumerate(self.places))]:
+            local |= {f"http://{host}:2379": at.client_url, f"://{host}:2380": at.peer_url.removeprefix("http")}
+
+        def localize(text: str) -> str:
+            text = expand(text, env).replace(f".{self.namespace.name}.svc", "")
+            text = re.sub("|".join(map(re.escape, local)), lambda found: local[found[0]], text)
+            require(not re.search(r"://(?!127\.0\.0\.1:)", text), f"{text} is not a loopback address")
+            return text
+
+        for variable in container["env"]:
+            match variable:
+                case {"value": value}:
+                    env[variable["name"]] = localize(value)
+                case {"valueFrom": {"secretKeyRef": {"name": "quorate-root", "key": "password"}}}:
+                    env[variable["name"]] = PASSWORD
+        return ["env", *(f"{name}={value}" for name, value in env.items()), str(self.namespace.args.quorate), *map(localize, container["args"][1:])]
+
+    def start_pod(self, ordinal: int) -> Member:
+        place, command = self.places[ordinal], self.command(self.namespace.template()["spec"]["containers"][0], ordinal)
+        return self.cleanup.enter_context(Member(f"quorate-{ordinal}", place, command, f"{place.data_dir}.log"))
+
+    def start_pods(self) -> None:
+        self.members = [self.start_pod(ordinal) for ordinal in range(3)]
+
+    def try_etcdctl(self, member: Member, *args: str, login: bool = True) -> Done:
+        options = [f"--endpoints={member.place.client_url}", f"--command-timeout={DEADLINE}s", f"--dial-timeout={DEADLINE}s"]
+        return attempt("etcdctl", *options, *([f"--user=root:{PASSWORD}"] if login else []), *args)
+
+    def etcdctl(self, member: Member, *args: str, login: bool = True) -> str:
+        return wait_for(" ".join(args), lambda: [output_of(self.try_etcdctl(member, *args, login=login))])[0]
+
+
+def refusal_without_certificate(url: str) -> str:
+    context, address = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), urlsplit(url)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    try:
+        with context.wrap_socket(socket.create_connection((address.hostname, address.port), DEADLINE)) as stream:
+            return repr(stream.recv(1))
+    except OSError as error:
+        return getattr(error, "reason", repr(error))
+
+
+def first_start(namespace: Namespace) -> None:
+    """No Job runs here, and no port may serve a stranger."""
+    namespace.deploy(AUTH)
+    with ExitStack() as cleanup:
+        pods = Pods(namespace, cleanup)
+        pods.create_volumes("volumes")
+        pods.start_pods()
+        pods.etcdctl(pods.members[0], "put", "key", "value")
+        found = []
+        for member in pods.members:
+            pods.etcdctl(member, "get", "key")
+            if "user name is empty" not in pods.try_etcdctl(member, "get", "key", login=False).stderr:
+                found.append(f"{member.name} needs no user")
+            if (reason := refusal_without_certificate(member.place.peer_url)) != "TLSV13_ALERT_CERTIFICATE_REQUIRED":
+                found.append(f"the peer port of {member.name} needs no certificate ({reason})")
+        require(not found, ", ".join(found))
+
+
+def peer_certificate(namespace: Namespace) -> None:
+    namespace.deploy(AUTH)
+    secret = namespace.get("secrets", "quorate-peer-tls")["data"]
+    ca, cert = namespace.directory / "ca.crt", namespace.directory / "tls.crt"
+    for file in (ca, cert):
+        file.write_bytes(base64.b64decode(secret[file.name]))
+    for purpose in ("sslserver", "sslclient"):
+        run("openssl", "verify", "-purpose", purpose, "-CAfile", ca, cert)
+    require("DNS:*.quorate-members\n" in run("openssl", "x509", "-noout", "-text", "-in", cert), "the certificate lacks the pods' names")
+    # Another key or scheme would split the members during the rolling update.
+    for options in ([AUTH], ["--reset-values"]):
+        namespace.deploy(*options)
+        require(namespace.get("secrets", "quorate-peer-tls")["data"] == secret, f"{options} replaces the certificate")
+        require(has_peer_tls(namespace), f"{options} turns TLS off")
+    refused(attempt("helm", "template", "quorate", CHART, AUTH), "create the Secret quorate-peer-tls")
+    require("kind: Secret" not in run("helm", "template", "quorate", CHART, AUTH, "--set=tls.peers=true"), "each rendering has another key")
+    refused(render("tls.secretName=tls,tls.peers=false"), "cannot be combined")
+
+
+def has_peer_tls(namespace: Namespace) -> bool:
+    return "--listen-peer-urls=https://0.0.0.0:2380" in namespace.template()["spec"]["containers"][0]["args"]
+
+
+def plain_peers(namespace: Namespace) -> None:
+    """A release with authentication and a plain peer port, as version 0.4.0 installed it, takes the refusal's steps."""
+    namespace.deploy(AUTH, "--set=tls.peers=false")
+    with ExitStack() as cleanup:
+        pods = Pods(namespace, cleanup)
+        pods.create_volumes("volumes")
+        pods.start_pods()
+        pods.etcdctl(pods.members[0], "put", "key", "kept")
+        refused(namespace.try_deploy(AUTH), "set tls.peers=true")
+        namespace.deploy(AUTH, "--set=networkPolicy.enabled=true")
+        require(not has_peer_tls(namespace), "a rolling update changes the scheme")
+        namespace.deploy(AUTH, "--set=tls.peers=true")
+        require(has_peer_tls(namespace), "tls.peers has no effect")
+        for member in pods.members:
+            member.shut_down(DEADLINE)
+        pods.start_pods()
+        for member in pods.members:
+            require("kept" in pods.etcdctl(member, "get", "key"), f"{member.name} has lost the key")
+
+
+def restore_revision(_: Namespace) -> None:
+    restore = "restore.snapshot=s3://bucket/a"
+    require("--bump-revision=0\n" in output_of(render(restore, "restore.bumpRevision=0")), "0 leaves the choice to the command's default")
+    require("--bump-revision=0\n" not in output_of(render(restore, "restore.bumpRevision=null")), "a missing value reuses revisions")
+    require("--bump-revision" not in output_of(render(restore, "restore.bumpRevision=0,image.tag=0.3.0")), "an old image gets a flag that it rejects")
+
+
+def anonymous_ports(_: Namespace) -> None:
+    ports = "auth.rootPasswordSecret=root,tls.secretName=tls,zookeeper.enabled=true,consul.enabled=true"
+    closed, opened = output_of(render(ports)), output_of(render(ports, "zookeeper.anonymous=true,consul.dns=true,consul.dnsAnonymous=true"))
+    for setting in ('ETCD_ZOOKEEPER_REQUIRE_AUTH, value: "false"', 'ETCD_CONSUL_DNS_ANONYMOUS, value: "true"'):
+        require(setting in opened and setting not in closed, f"{setting} does not follow its value")
+    refused(render(ports, "consul.dns=true"), "set consul.dnsAnonymous=true")
+
+
+def manifest_guard(namespace: Namespace) -> None:
+    """Without Helm too, a Job records that the cluster has formed. None changes the membership, which users edit by hand."""
+    namespace.kubectl("apply", "--validate=false", f"--filename={ROOT}/packaging/kubernetes.yaml")
+    pods = [job["spec"]["template"]["spec"] for job in namespace.get("jobs")["items"]]
+    commands = [container["args"] for pod in pods for container in pod.get("initContainers", []) + pod["containers"]]
+    require(commands == [["quorate", "debug", "chart", "record-formed", "quorate-formed"]], f"the Jobs run {commands}")
+    namespace.kubectl("patch", "configmap", "quorate-formed", "--type=merge", '--patch={"data": {"state": "existing"}}')
+    namespace.kubectl("apply", "--validate=false", f"--filename={ROOT}/packaging/kubernetes.yaml")
+    require(namespace.get("configmaps", "quorate-formed").get("data"), "applying the manifest again removes the guard")
+
+
+class Move(Pods):
+    """The steps of "Replace Bitnami's etcd" in the manual, from a real etcd with authentication."""
+
+    def __init__(self, namespace: Namespace, cleanup: ExitStack) -> None:
+        super().__init__(namespace, cleanup)
         self.etcd = cleanup.enter_context(Member.alone([str(namespace.args.etcd)], Place.local(f"{namespace.directory}/etcd"), "--bcrypt-cost=4"))
         self.source = "http://etcd-0.etcd-headless:2379"
-        self.members: list[Member] = []
+        self.addresses[self.source] = self.etcd.place.client_url
         for command in (["endpoint", "health"], ["user", "add", f"root:{PASSWORD}"], ["auth", "enable"]):
             self.etcdctl(self.etcd, *command, login=False)
         output_of(namespace.try_deploy(name="etcd", chart=namespace.args.bitnami or self.write_chart()))
@@ -134,13 +289,6 @@ class Move:
         spec = {"selector": BITNAMI, "ports": [{"port": 2379, "targetPort": "client"}]}
         (chart / "templates/service.yaml").write_text(json.dumps({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "etcd"}, "spec": spec}))
         return chart
-
-    def try_etcdctl(self, member: Member, *args: str, login: bool = True) -> Done:
-        options = [f"--endpoints={member.place.client_url}", f"--command-timeout={DEADLINE}s", f"--dial-timeout={DEADLINE}s"]
-        return attempt("etcdctl", *options, *([f"--user=root:{PASSWORD}"] if login else []), *args)
-
-    def etcdctl(self, member: Member, *args: str, login: bool = True) -> str:
-        return wait_for(" ".join(args), lambda: [output_of(self.try_etcdctl(member, *args, login=login))])[0]
 
     def backends(self) -> list[Member]:
         """Where port 2379 of the Service `etcd` leads."""
@@ -163,39 +311,12 @@ class Move:
             require(found == sorted(f"/{key}" for key in keys), f"{member.name} has {found} instead of {keys}")
 
     def deploy(self, *values: str) -> None:
-        self.namespace.deploy("--set=auth.rootPasswordSecret=quorate-root", *(f"--set={value}" for value in values))
-
-    def command(self, container: Json, ordinal: int = 0) -> list[str]:
-        """The container's command, with local addresses and paths."""
-        place, env = self.places[ordinal], {"POD_NAME": f"quorate-{ordinal}", "POD_NAMESPACE": self.namespace.name}
-        local = {self.source: self.etcd.place.client_url, "=/data/quorate": f"={place.data_dir}", "=/migration": f"={self.volumes}"}
-        for host, at in [("0.0.0.0", place), *((f"quorate-{k}.quorate-members", at) for k, at in enumerate(self.places))]:
-            local |= {f"http://{host}:2379": at.client_url, f"http://{host}:2380": at.peer_url}
-
-        def localize(text: str) -> str:
-            text = expand(text, env).replace(f".{self.namespace.name}.svc", "")
-            text = re.sub("|".join(map(re.escape, local)), lambda found: local[found[0]], text)
-            require(not re.search(r"://(?!127\.0\.0\.1:)", text), f"{text} is not a loopback address")
-            return text
-
-        for variable in container["env"]:
-            match variable:
-                case {"value": value}:
-                    env[variable["name"]] = localize(value)
-                case {"valueFrom": {"secretKeyRef": {"name": "quorate-root", "key": "password"}}}:
-                    env[variable["name"]] = PASSWORD
-        return ["env", *(f"{name}={value}" for name, value in env.items()), str(self.namespace.args.quorate), *map(localize, container["args"][1:])]
-
-    def start_pod(self, ordinal: int) -> Member:
-        place, command = self.places[ordinal], self.command(self.namespace.template()["spec"]["containers"][0], ordinal)
-        return self.cleanup.enter_context(Member(f"quorate-{ordinal}", place, command, f"{place.data_dir}.log"))
+        self.namespace.deploy(AUTH, *(f"--set={value}" for value in values))
 
     def copy(self, volumes: str) -> None:
-        self.volumes = self.namespace.directory / volumes
-        self.volumes.mkdir()
-        self.places = on_loopback(str(self.volumes))
+        self.create_volumes(volumes)
         self.deploy(f"migrate.from={self.source}")
-        self.members = [self.start_pod(ordinal) for ordinal in range(3)]
+        self.start_pods()
         for member in self.members:
             member.wait_until("its copy", lambda: "Ready" in member.log_text(), DEADLINE)
         self.namespace.kubectl("set", "selector", "service", "etcd", "app=quorate")
@@ -252,7 +373,11 @@ def bitnami(namespace: Namespace) -> None:
         move.expect("before", "forwarded", "back", "switched", "after")
 
 
-CHECKS = {check.__name__: check for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, bitnami)}
+CHECKS = {
+    check.__name__: check
+    for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, first_start, peer_certificate, plain_peers,
+                  restore_revision, anonymous_ports, manifest_guard, bitnami)
+}
 
 
 def main() -> int:

@@ -33,7 +33,7 @@ def keeps_members(release: Release) -> None:
 def kustomize(release: Release) -> None:
     """Everything is applied at once."""
     file = create_archive(release) / "saved.db"
-    settings = require_authentication(release)
+    settings = (*require_authentication(release), "networkPolicy.enabled=true")
     release.kubectl(*APPLY, stdin=render(release, *settings))
     release.verify("apply the rendered chart", 3)
     wait_for("the guard against an empty start", lambda: has_formed(release))

@@ -13,7 +13,7 @@ from checks.processes.kubernetes.kubeadm import kubeadm
 from checks.processes.kubernetes.network import in_url
 from checks.processes.kubernetes.nodes import ZONES
 from checks.processes.kubernetes.release import WAIT, Release, is_ready
-from checks.processes.kubernetes.rendered import argo, kustomize
+from checks.processes.kubernetes.rendered import argo, has_formed, kustomize
 from checks.processes.kubernetes.steps import create_archive, create_key, issue, lose_all_volumes, lose_nodes, lose_volume, require_authentication, scale
 from checks.processes.kubernetes.support import CHART, attempt, refused, require, run, wait_for
 from checks.processes.kubernetes.values import values
@@ -138,6 +138,7 @@ def manifest(release: Release) -> None:
     release.kubectl("apply", "--filename", ROOT / "packaging/kubernetes.yaml")
     wait_for("the update", lambda: release.nodes.sets.all(release.namespace)[0]["metadata"]["generation"] == 2)
     release.verify("apply the current manifest", 3)
+    wait_for("the guard against an empty start", lambda: has_formed(release))
     lose_volume(release, "quorate-1")
     release.helm("install", "quorate", CHART, "--take-ownership", "--server-side=false", *WAIT)
     release.verify("adopt it with Helm", 3)
@@ -164,7 +165,7 @@ def secure(release: Release) -> None:
     rendered = release.helm("template", "quorate", CHART, f"--set={tls}", "--show-only=templates/certificate.yaml")
     context = issue(release, json.loads(release.kubectl("create", "--dry-run=server", "-o=json", "-f=-", stdin=rendered))["spec"])
     certificates = list(release.credentials)
-    features = ("zookeeper.enabled", "consul.enabled", "consul.dns", "monitoring.podMonitor", "monitoring.alerts", "monitoring.dashboard")
+    features = ("zookeeper.enabled", "consul.enabled", "consul.dns", "consul.dnsAnonymous", "monitoring.podMonitor", "monitoring.alerts", "monitoring.dashboard")
     release.install(tls, *require_authentication(release), *(f"{name}=true" for name in features), options=())
     for pod in release.pods():
         wait_for(f"{pod} to require a user", lambda: "permission denied" in release.try_client("get", "a", pod=pod, credentials=certificates).stderr)

@@ -11,7 +11,7 @@ witness:
   credentialsSecret: ""
   # For etcd's API: a Secret with the keys "username" and "password".
   loginSecret: ""
-  # Comma-separated URLs of the only servers that get this login. Set it: otherwise any witness that root adds gets it.
+  # Comma-separated URLs of the only servers that get this login. Default: the server in url.
   servers: ""
   # For https: a Secret with ca.crt, and with tls.crt and tls.key if clientCert is set.
   tlsSecret: ""
@@ -72,9 +72,12 @@ tls:
     ipAddresses: []
   # Require a certificate of the same CA from each client. With authentication, its common name is the user.
   clientCertAuth: true
+  # Without the certificate above: whether the members use one of their own among themselves. `auto` generates it for a
+  # new release with authentication. Changing this on a running release takes a restart of all pods at once.
+  peers: auto
 
 auth:
-  # A Secret with the key "password". If set, the user root is created and authentication is enabled.
+  # A Secret with the key "password". If set, the members create the user root and enable authentication before they serve.
   rootPasswordSecret: ""
 
 backup:
@@ -120,15 +123,19 @@ recoverFrom: ""
 # Lets the upgrade to this Helm revision restart pods although that loses the quorum. The refusal names the number.
 allowOutageInRevision: 0
 
-# Port 2181. Users and roles do not apply to ZooKeeper clients.
+# Port 2181.
 zookeeper:
   enabled: false
+  # With authentication: serve clients without SASL or a certificate too.
+  anonymous: false
 
 # Port 8500.
 consul:
   enabled: false
   # Answers DNS queries for services on port 8600, over UDP and TCP.
   dns: false
+  # With authentication: answer DNS queries, which have no login, from anyone.
+  dnsAnonymous: false
   # The networks in which HTTP, TCP and gRPC checks may connect, usually that of the pods.
   checkNetworks: []
 

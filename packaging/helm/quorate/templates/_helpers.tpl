@@ -36,6 +36,12 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 {{- end -}}
 
+{{/* Not empty if the restore's version keeps the revision by default, and rejects --bump-revision=0. */}}
+{{- define "quorate.keepsRevision" -}}
+{{- $tag := include "quorate.jobImage" . | splitList ":" | last | trimPrefix "v" -}}
+{{- if ne $tag .Chart.AppVersion }}{{ regexFind "^0\\.[34]\\.0\\b" $tag }}{{ end -}}
+{{- end -}}
+
 {{/* Not empty under `helm template`, as Argo CD and Kustomize run it. Helm's hooks then have no effect, or another one. */}}
 {{- define "quorate.isOnlyRendered" -}}
 {{- if not (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}true{{ end -}}
@@ -90,11 +96,32 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 http{{ if include "quorate.tlsSecret" . }}s{{ end }}
 {{- end -}}
 
+{{/* The Secret that secures only the peer port. Empty if the peer port has the clients' certificate, or none. */}}
+{{- define "quorate.peerSecret" -}}
+{{- $name := include "quorate.name" . -}}
+{{- $secret := printf "%s-peer-tls" $name -}}
+{{- $isUsed := .Values.tls.peers -}}
+{{- if not (kindIs "bool" $isUsed) -}}
+{{- /* A running release keeps its scheme: a rolling update cannot change it. */ -}}
+{{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name | dig "spec" "template" "" -}}
+{{- $running := $set | default (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-deployed" $name) | dig "data" "members" "") -}}
+{{- $isPlain := contains (printf "%s-0=http://" $name) (toString $running) -}}
+{{- $isWanted := or .Values.auth.rootPasswordSecret (lookup "v1" "Secret" .Release.Namespace $secret) -}}
+{{- $isUsed = and $isWanted (not $isPlain) (not (include "quorate.isOnlyRendered" .)) -}}
+{{- end -}}
+{{- if and $isUsed (not (include "quorate.tlsSecret" .)) }}{{ $secret }}{{ end -}}
+{{- end -}}
+
+{{- define "quorate.peerScheme" -}}
+http{{ if or (include "quorate.tlsSecret" .) (include "quorate.peerSecret" .) }}s{{ end }}
+{{- end -}}
+
 {{/* The members, as in --initial-cluster. */}}
 {{- define "quorate.members" -}}
 {{- $name := include "quorate.name" . -}}
+{{- $scheme := include "quorate.peerScheme" . -}}
 {{- range $i := until (int .Values.replicas) -}}
-{{ if $i }},{{ end }}{{ $name }}-{{ $i }}={{ include "quorate.scheme" $ }}://{{ $name }}-{{ $i }}.{{ $name }}-members:2380
+{{ if $i }},{{ end }}{{ $name }}-{{ $i }}={{ $scheme }}://{{ $name }}-{{ $i }}.{{ $name }}-members:2380
 {{- end -}}
 {{- end -}}
 
@@ -103,7 +130,7 @@ http{{ if include "quorate.tlsSecret" . }}s{{ end }}
 {{- $name := include "quorate.name" . -}}
 - --name=$(POD_NAME)
 - --data-dir=/data/quorate
-- --initial-advertise-peer-urls={{ include "quorate.scheme" . }}://$(POD_NAME).{{ $name }}-members:2380
+- --initial-advertise-peer-urls={{ include "quorate.peerScheme" . }}://$(POD_NAME).{{ $name }}-members:2380
 - --initial-cluster={{ include "quorate.members" . }}
 - --initial-cluster-token={{ $name }}
 {{- end -}}

@@ -40,7 +40,7 @@ release's objects are changed. Its Secrets are then optional, since the upgrade 
   {{- end }}
   env:
     - {name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }}}
-    {{- if include "quorate.isOnlyRendered" $root }}
+    {{- if and $root.Values.jobs.enabled (include "quorate.isOnlyRendered" $root) }}
     # If the storage settings have changed, the StatefulSet is rejected, and this keeps the Job from changing the membership.
     - name: STORAGE_IS_UNCHANGED
       valueFrom:

@@ -34,6 +34,17 @@
 {{- if and (or $values.auth.rootPasswordSecret $restore $etcd) (not $values.jobs.enabled) }}
 {{- fail "auth.rootPasswordSecret, restore and migrate need jobs.enabled" }}
 {{- end }}
+{{- if and (eq (toString $values.tls.peers) "false") (include "quorate.tlsSecret" .) }}
+{{- fail "tls.peers=false cannot be combined with a certificate, which always secures the peer port too" }}
+{{- end }}
+{{- $isPeerPortChosen := or (kindIs "bool" $values.tls.peers) ($values.networkPolicy | default dict).enabled }}
+{{- if and $values.auth.rootPasswordSecret (eq (include "quorate.peerScheme" .) "http") (not $isPeerPortChosen) }}
+{{- $tls := printf "set tls.peers=true, upgrade without --wait, and restart all pods at once with `kubectl delete pod --selector app=%s`" $name }}
+{{- if include "quorate.isOnlyRendered" . }}
+{{- $tls = printf "create the Secret %s-peer-tls as the manual describes, set tls.peers=true, and restart any running pods at once" $name }}
+{{- end }}
+{{- fail (printf "authentication does not protect the peer port, through which any pod can read and change all data. To close it with TLS, %s. To close it without an outage, set networkPolicy.enabled=true, if your network plugin enforces policies. If you protect the port yourself, set tls.peers=false" $tls) }}
+{{- end }}
 {{- if gt (len (compact (list $values.restore.from $values.restore.snapshot $etcd))) 1 }}
 {{- fail "set only one of restore.from, restore.snapshot and migrate.from" }}
 {{- end }}
@@ -48,6 +59,9 @@
 {{- end }}
 {{- if and (or $values.consul.dns $values.consul.checkNetworks) (not $values.consul.enabled) }}
 {{- fail "consul.dns and consul.checkNetworks need consul.enabled" }}
+{{- end }}
+{{- if and $values.auth.rootPasswordSecret $values.consul.dns (not $values.consul.dnsAnonymous) (not (contains "ETCD_CONSUL_DNS_ANONYMOUS" (toJson $values.extraEnv))) }}
+{{- fail "DNS has no logins, so with authentication it would refuse every query: set consul.dnsAnonymous=true to answer anyone, or consul.dns=false" }}
 {{- end }}
 {{- if and $values.monitoring.alerts (not $values.monitoring.podMonitor) }}
 {{- fail "monitoring.alerts needs monitoring.podMonitor" }}
@@ -72,13 +86,13 @@
 {{- end }}
 
 {{- range $values.extraEnv }}
-{{- if regexMatch "^ETCD_(NAME|DATA_DIR|CONFIG_FILE|FORCE_NEW_CLUSTER|AUTO_REJOIN|RECOVER_FROM|REFUSE_EMPTY_START|BACKUP_(TO|RETENTION|KEY_FILE)|INITIAL_CLUSTER.*|INITIAL_WITNESS|.*_URLS)$|^QUORATE_REFUSE_ETCD_VOLUME$" .name }}
+{{- if regexMatch "^ETCD_(NAME|DATA_DIR|CONFIG_FILE|FORCE_NEW_CLUSTER|AUTO_REJOIN|RECOVER_FROM|REFUSE_EMPTY_START|BACKUP_(TO|RETENTION|KEY_FILE)|INITIAL_CLUSTER.*|INITIAL_WITNESS|.*_URLS)$|^QUORATE_(REFUSE_ETCD_VOLUME|ROOT_PASSWORD)$" .name }}
 {{- fail (printf "extraEnv must not set %s, which the chart controls" .name) }}
 {{- end }}
 {{- end }}
 
 {{- range $values.extraVolumes }}
-{{- if has .name (list "data" "tmp" "tls" "witness-login" "witness-tls" "backup" "backup-key" "restore" "migration" "etcd-tls") }}
+{{- if has .name (list "data" "tmp" "tls" "peer-tls" "witness-login" "witness-tls" "backup" "backup-key" "restore" "migration" "etcd-tls") }}
 {{- fail (printf "extraVolumes must not use the name %s, which the chart controls" .name) }}
 {{- end }}
 {{- end }}

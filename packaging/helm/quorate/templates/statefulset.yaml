@@ -1,6 +1,7 @@
 {{- $name := include "quorate.name" . }}
 {{- $scheme := include "quorate.scheme" . }}
 {{- $tls := include "quorate.tlsSecret" . }}
+{{- $peerTls := include "quorate.peerSecret" . }}
 {{- $witness := .Values.witness | default dict }}
 {{- $restores := include "quorate.restore" . }}
 {{- $etcd := include "quorate.migrateFrom" . }}
@@ -91,6 +92,10 @@ spec:
             {{- with .Values.restore.bumpRevision }}
             - --bump-revision={{ int64 . }}
             - --mark-compacted
+            {{- else }}
+            {{- if and (eq (toString .Values.restore.bumpRevision) "0") (not (include "quorate.keepsRevision" .)) }}
+            - --bump-revision=0
+            {{- end }}
             {{- end }}
             {{- include "quorate.memberFlags" . | nindent 12 }}
           env:
@@ -122,7 +127,7 @@ spec:
             - serve
             {{- end }}
             {{- include "quorate.memberFlags" . | nindent 12 }}
-            - --listen-peer-urls={{ $scheme }}://0.0.0.0:2380
+            - --listen-peer-urls={{ include "quorate.peerScheme" . }}://0.0.0.0:2380
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-members.$(POD_NAMESPACE).svc:2379
             {{- if .Values.backup.keySecret }}
@@ -144,6 +149,10 @@ spec:
             - --peer-cert-file=/tls/tls.crt
             - --peer-key-file=/tls/tls.key
             - --peer-trusted-ca-file=/tls/ca.crt
+            {{- else if $peerTls }}
+            - --peer-cert-file=/peer-tls/tls.crt
+            - --peer-key-file=/peer-tls/tls.key
+            - --peer-trusted-ca-file=/peer-tls/ca.crt
             {{- end }}
           # An older image ignores variables that it does not know, but would reject such flags.
           env:
@@ -163,6 +172,12 @@ spec:
             # Bitnami's etcd chart gives its claims the same names.
             - {name: QUORATE_REFUSE_ETCD_VOLUME, value: "true"}
             - {name: ETCD_REFUSE_EMPTY_START, value: "{{ .Values.backup.refuseEmptyStart }}"}
+            {{- with .Values.auth.rootPasswordSecret }}
+            # The member enables authentication before it serves.
+            - name: QUORATE_ROOT_PASSWORD
+              valueFrom:
+                secretKeyRef: {name: {{ . }}, key: password}
+            {{- end }}
             {{- with .Values.recoverFrom }}
             - {name: ETCD_RECOVER_FROM, value: {{ quote . }}}
             {{- end }}
@@ -192,11 +207,17 @@ spec:
             {{- if .Values.zookeeper.enabled }}
             - {name: ETCD_LISTEN_ZOOKEEPER_URLS, value: "{{ if $tls }}tls{{ else }}tcp{{ end }}://0.0.0.0:2181"}
             {{- end }}
+            {{- if .Values.zookeeper.anonymous }}
+            - {name: ETCD_ZOOKEEPER_REQUIRE_AUTH, value: "false"}
+            {{- end }}
             {{- if .Values.consul.enabled }}
             - {name: ETCD_LISTEN_CONSUL_URLS, value: "{{ $scheme }}://0.0.0.0:8500"}
             {{- end }}
             {{- if .Values.consul.dns }}
             - {name: ETCD_LISTEN_CONSUL_DNS, value: "0.0.0.0:8600"}
+            {{- end }}
+            {{- if .Values.consul.dnsAnonymous }}
+            - {name: ETCD_CONSUL_DNS_ANONYMOUS, value: "true"}
             {{- end }}
             {{- with .Values.consul.checkNetworks }}
             - {name: ETCD_CONSUL_CHECK_NETWORKS, value: {{ join "," . | quote }}}
@@ -261,6 +282,8 @@ spec:
             {{- end }}
             {{- if $tls }}
             - {name: tls, mountPath: /tls, readOnly: true}
+            {{- else if $peerTls }}
+            - {name: peer-tls, mountPath: /peer-tls, readOnly: true}
             {{- end }}
             {{- range $kind, $secret := dict "login" $witness.loginSecret "tls" $witness.tlsSecret }}
             {{- if $secret }}
@@ -274,6 +297,10 @@ spec:
         {{- with $tls }}
         - name: tls
           secret: {secretName: {{ . }}, defaultMode: 288} # 0440
+        {{- end }}
+        {{- with $peerTls }}
+        - name: peer-tls
+          secret: {secretName: {{ . }}, defaultMode: 288}
         {{- end }}
         {{- range $kind, $secret := dict "login" $witness.loginSecret "tls" $witness.tlsSecret }}
         {{- if $secret }}
