@@ -69,7 +69,9 @@ class Member:
         ports = [f"--listen-zookeeper-urls=tcp://{self.zookeeper}", f"--listen-consul-urls=http://{self.consul}"]
         command = [str(self.binary), "serve", *member_flags("n1", place), *ports, "--bcrypt-cost=4", *flags]
         command += [CHECKPOINTS] if self.is_extended else []
-        with tempfile.NamedTemporaryFile() as log, harness.Member("n1", place, command, log.name, cwd=self.home) as server:
+        # The tree is read anonymously. Unlike the flag, the variable does not stop a version that lacks it.
+        variables = environment() | {"ETCD_ZOOKEEPER_REQUIRE_AUTH": "false"}
+        with tempfile.NamedTemporaryFile() as log, harness.Member("n1", place, command, log.name, cwd=self.home, env=variables) as server:
             server.wait_until(f"the start on {data}", lambda: self.http("GET", f"{self.client}/health"), 120)
             yield
 

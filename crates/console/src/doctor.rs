@@ -142,7 +142,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("upgrade", |it, check| upkeep::upgrade(it.upgrade.as_ref(), check)),
     ("settings", |it, check| {
         if it.is_auth_enabled {
-            upkeep::anonymous_port(&it.cluster, check);
+            upkeep::anonymous_ports(&it.cluster, check);
         }
         upkeep::settings(&it.cluster, check)
     }),

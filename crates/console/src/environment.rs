@@ -74,6 +74,9 @@ pub struct Counts {
     /// ZooKeeper connections that were closed because the member could not serve them.
     #[serde(default)]
     pub zookeeper_disconnects: u64,
+    /// ZooKeeper connections that were closed because the client had not authenticated.
+    #[serde(default)]
+    pub zookeeper_anonymous: u64,
     /// Answered requests of Consul clients.
     #[serde(default)]
     pub consul_requests: u64,
@@ -101,6 +104,7 @@ impl Counts {
             failed_handshakes: added(|it| it.failed_handshakes),
             refused_origins: added(|it| it.refused_origins),
             zookeeper_disconnects: added(|it| it.zookeeper_disconnects),
+            zookeeper_anonymous: added(|it| it.zookeeper_anonymous),
             consul_requests: added(|it| it.consul_requests),
             consul_failures: added(|it| it.consul_failures),
         }

@@ -1,5 +1,6 @@
 //! Answers DNS queries under its domain from this member's state. It resolves no other names.
 
+mod access;
 mod name;
 mod records;
 mod targets;
@@ -13,6 +14,7 @@ use simple_dns::rdata::{OPT, RData};
 use simple_dns::{CLASS, Name, OPCODE, Packet, PacketFlag, QCLASS, QTYPE, Question, RCODE, TYPE};
 
 use crate::Frontend;
+pub(crate) use access::Refusals;
 use name::Subject;
 pub use name::{Domain, InvalidDomain};
 use records::Answer;
@@ -187,6 +189,7 @@ impl Frontend {
                 {
                     return Err(RCODE::ServerFailure);
                 }
+                self.admit_dns().await?;
                 let Ok(targets) = self.dns_cache.get(&self.handle, name).await else {
                     return Err(RCODE::ServerFailure);
                 };

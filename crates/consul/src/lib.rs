@@ -52,6 +52,8 @@ pub struct Options {
     pub datacenter: String,
     /// Where HTTP and TCP checks may connect.
     pub check_networks: Networks,
+    /// Whether DNS, which has no logins, names services while authentication is enabled.
+    pub dns_anonymous: bool,
     /// For how long a member without a leader answers DNS queries. `None`: indefinitely.
     pub dns_max_stale: Option<Duration>,
     /// The domain under which DNS has the services.
@@ -63,6 +65,7 @@ impl Default for Options {
         Options {
             datacenter: "dc1".to_owned(),
             check_networks: Networks::default(),
+            dns_anonymous: false,
             dns_max_stale: None,
             domain: Domain::default(),
         }
@@ -84,6 +87,7 @@ pub struct Frontend {
     handle: Arc<Consul>,
     options: Arc<Options>,
     dns_cache: Arc<dns::Cache>,
+    dns_refusals: Arc<dns::Refusals>,
 }
 
 impl Frontend {
@@ -94,6 +98,7 @@ impl Frontend {
             handle: replica.consul().clone(),
             options,
             dns_cache: Arc::default(),
+            dns_refusals: Arc::default(),
         }
     }
 

@@ -12,6 +12,7 @@ use quorate_kv::{Alarm, Kv};
 use crate::gate::Gate;
 use crate::gate::audit::{AuditLog, Details, Operation, Record};
 use crate::gate::budget::Budget;
+use crate::gate::caller::ANONYMOUS;
 use crate::gate::workers::Work;
 use crate::records::Records;
 use crate::store::Store;
@@ -238,6 +239,15 @@ impl Common {
     /// If this member does not serve the request, or the user lacks the role.
     pub async fn admit_root(&self, caller: &Caller) -> Result<(), Error> {
         self.gate.admit_root(caller).await.map(drop)
+    }
+
+    /// Admits a request of a protocol without users, which is served only while authentication is disabled.
+    ///
+    /// # Errors
+    /// [`AuthError::UserEmpty`](quorate_kv::AuthError::UserEmpty) if it is enabled, and another error if this member
+    /// cannot know that yet.
+    pub async fn admit_anonymous(&self) -> Result<(), Error> {
+        self.gate.admit_local(&ANONYMOUS).await?.check_user().await
     }
 
     /// Fails if the caller requires a leader and none is known. A member that has just started waits for one

@@ -73,10 +73,14 @@ impl Observer for Observers {
     fn applied(&mut self, kv: &Kv, command: &Bytes, applied: &Applied) {
         self.advance_backup(kv);
         self.records.events.applied(kv, &applied.response);
-        if !kv.zookeeper_effects().is_empty()
-            && let Some(tree) = self.zookeeper.observer.get()
-        {
-            tree.applied(kv.zookeeper_effects());
+        if let Some(tree) = self.zookeeper.observer.get() {
+            let effects = kv.zookeeper_effects();
+            if !effects.is_empty() || matches!(applied.response, Response::Auth { .. }) {
+                tree.auth_enabled(kv.auth().is_enabled());
+            }
+            if !effects.is_empty() {
+                tree.applied(effects);
+            }
         }
         if self.recorder.applied(command, applied) {
             self.recorder.report_deletes(kv, command);

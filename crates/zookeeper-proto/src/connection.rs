@@ -73,7 +73,10 @@ pub enum CloseReason {
     TooManyWatches,
     #[error("the client does not read its notifications fast enough")]
     SlowWatcher,
-    #[error("the client has not authenticated, and --zookeeper-require-auth is set")]
+    #[error(
+        "the client has not authenticated: give it a SASL user or a certificate, or admit anonymous clients with \
+         --zookeeper-require-auth=false"
+    )]
     Unauthenticated,
 }
 

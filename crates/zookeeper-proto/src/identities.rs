@@ -30,8 +30,42 @@ pub struct Credentials {
     pub super_digest: Option<String>,
     /// The passwords for SASL DIGEST-MD5, by user.
     pub sasl_users: BTreeMap<String, String>,
-    /// Whether a client must prove an identity before it uses the tree.
-    pub are_required: bool,
+    /// When a client must prove an identity before it uses the tree.
+    pub are_required: Required,
+}
+
+/// When clients without a verified identity are refused.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Required {
+    /// While the cluster has authentication enabled.
+    #[default]
+    WithAuthentication,
+    /// Also while it is disabled.
+    Always,
+    /// As in ZooKeeper, only ACLs protect nodes.
+    Never,
+}
+
+impl Required {
+    /// Whether they are refused in this state of the cluster.
+    pub fn applies(self, is_auth_enabled: bool) -> bool {
+        match self {
+            Required::WithAuthentication => is_auth_enabled,
+            Required::Always => true,
+            Required::Never => false,
+        }
+    }
+}
+
+/// The value of `--zookeeper-require-auth`, which is empty if the flag is not set.
+impl fmt::Display for Required {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Required::WithAuthentication => "",
+            Required::Always => "true",
+            Required::Never => "false",
+        })
+    }
 }
 
 impl fmt::Debug for Credentials {

@@ -35,7 +35,7 @@ mod watches;
 mod wire;
 
 pub use connection::{CloseReason, ConnectionId, Entropy};
-pub use identities::Credentials;
+pub use identities::{Credentials, Required};
 pub use liveness::TICK_MS;
 pub use read::{LongRead, ReadSummary, Reads};
 pub use sasl::SaslError;

@@ -6,6 +6,7 @@ use std::io;
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -100,6 +101,9 @@ pub(crate) async fn serve(
         _ = when_woken(stop.wait_for(|stop| *stop)) => Err(End::Stopping),
     };
     if let Err(end) = result {
+        if matches!(end, End::Closed(CloseReason::Unauthenticated)) {
+            frontend.shared.refused_anonymous.fetch_add(1, Relaxed);
+        }
         frontend.shared.disconnected(end.kind(), peer.address, &end);
         if !end.kind().is_routine() {
             let address = peer.address.map(|address| address.ip());
@@ -121,7 +125,7 @@ async fn converse(
     if first.iter().all(u8::is_ascii_lowercase) {
         let word = str::from_utf8(&first).expect("it is ASCII");
         audit::word(&frontend.handle, peer.address.map(|address| address.ip()), word);
-        let response = words::answer(frontend, word).await;
+        let response = words::answer(frontend, peer, word).await;
         let budget = frontend.handle.budget();
         let _memory =
             (response.capacity() > UNACCOUNTED_BYTES).then(|| budget.charge_response(response.capacity()));

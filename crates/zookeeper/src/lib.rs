@@ -33,7 +33,7 @@ use tokio::sync::watch;
 use crate::shared::Shared;
 
 pub use jaas::{JaasError, parse_jaas};
-pub use quorate_zookeeper_proto::{Credentials, MIN_TIMEOUT_MS};
+pub use quorate_zookeeper_proto::{Credentials, MIN_TIMEOUT_MS, Required};
 
 /// The settings of the front end. Start from the default, which follows ZooKeeper, and set fields.
 #[derive(Clone, Debug)]

@@ -66,6 +66,11 @@ impl Frontend {
         counts.iter().sum()
     }
 
+    /// How many connections were closed because their client had not authenticated.
+    pub fn refused_anonymous(&self) -> u64 {
+        self.shared.refused_anonymous.load(Relaxed)
+    }
+
     /// Adds this front end's series to a page of metrics.
     pub async fn render_metrics(&self, page: &mut MetricsText) {
         if let Some(totals) = self.shared.totals.get().await {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeSet, HashMap};
 use std::fmt::Display;
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicU64;
 use std::sync::{Mutex, MutexGuard};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -12,7 +13,7 @@ use bytes::Bytes;
 use quorate::NodeId;
 use quorate_kv::zookeeper::{ChangeKind, Effect};
 use quorate_replica::TreeObserver;
-use quorate_zookeeper_proto::{CloseReason, Config, ConnectionId, Sessions, Summary};
+use quorate_zookeeper_proto::{CloseReason, Config, ConnectionId, Required, Sessions, Summary};
 use tokio::sync::Notify;
 
 use crate::Member;
@@ -33,6 +34,8 @@ pub(crate) struct Shared {
     /// When each warning was last logged.
     warned: Mutex<HashMap<Disconnect, Instant>>,
     pub disconnects: Disconnects,
+    /// How many of those were of clients that had not authenticated.
+    pub refused_anonymous: AtomicU64,
     pub totals: TotalsCache,
     pub nodes: NodeCount,
     pub resources: TotalsCache<Resources>,
@@ -42,6 +45,7 @@ pub(crate) struct Shared {
     pub synced: tokio::sync::Mutex<Option<(Instant, BTreeSet<NodeId>)>>,
     pub member: Member,
     pub max_timeout_ms: u32,
+    pub identity: Required,
 }
 
 #[derive(Debug)]
@@ -90,7 +94,7 @@ impl State {
 
 impl Shared {
     pub fn new(config: Config, member: Member) -> Shared {
-        let max_timeout_ms = config.max_timeout_ms;
+        let (max_timeout_ms, identity) = (config.max_timeout_ms, config.credentials.are_required);
         let state = State {
             sessions: Sessions::new(config),
             tasks: HashMap::new(),
@@ -101,6 +105,7 @@ impl Shared {
             connected: Notify::new(),
             warned: Mutex::default(),
             disconnects: Disconnects::default(),
+            refused_anonymous: AtomicU64::default(),
             totals: TotalsCache::default(),
             nodes: NodeCount::default(),
             resources: TotalsCache::default(),
@@ -108,6 +113,7 @@ impl Shared {
             synced: Default::default(),
             member,
             max_timeout_ms,
+            identity,
         }
     }
 
@@ -152,6 +158,10 @@ impl Shared {
 }
 
 impl TreeObserver for Shared {
+    fn auth_enabled(&self, is_enabled: bool) {
+        self.lock().sessions.set_auth_enabled(is_enabled);
+    }
+
     fn applied(&self, effects: &[Effect]) {
         self.nodes.applied(effects);
         let mut state = self.lock();

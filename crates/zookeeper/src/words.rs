@@ -1,7 +1,8 @@
 //! The four-letter words: monitoring commands that a client sends in place of its first frame.
 //!
 //! The formats are those of ZooKeeper 3.9, which programs parse. A figure that has no counterpart here is left out.
-//! The words need no authentication, so none of them reveals a path or data of the tree.
+//! A word cannot carry a login, so none reveals a path or data of the tree. Where anonymous clients are refused, the
+//! words tell them no more than the metrics do.
 
 mod dump;
 pub(crate) mod resources;
@@ -13,7 +14,7 @@ use std::time::Instant;
 use quorate::{NodeId, Status};
 use quorate_zookeeper_proto::{MIN_TIMEOUT_MS, Statistics};
 
-use crate::{Frontend, node_count};
+use crate::{Frontend, Peer, node_count};
 
 /// Clients choose their features by the leading number. A reproducible build has no date.
 const VERSION: &str = concat!(
@@ -25,7 +26,7 @@ const VERSION: &str = concat!(
 const NOT_SERVING: &str = "This ZooKeeper instance is not currently serving requests\n";
 
 /// The response to a word.
-pub(crate) async fn answer(frontend: &Frontend, word: &str) -> String {
+pub(crate) async fn answer(frontend: &Frontend, peer: &Peer, word: &str) -> String {
     match word {
         "ruok" => return "imok".into(),
         "envi" => return environment(),
@@ -39,9 +40,17 @@ pub(crate) async fn answer(frontend: &Frontend, word: &str) -> String {
         "srvr" | "stat" | "mntr" | "conf" | "cons" | "wchs" | "dump" if !is_serving => NOT_SERVING.into(),
         "srvr" | "stat" | "mntr" => match node_count::get(frontend).await {
             Ok(nodes) if word == "mntr" => monitor(frontend, &status, nodes).await,
-            Ok(nodes) => summary(frontend, &status, nodes, word == "stat"),
+            Ok(nodes) => {
+                let lists_clients = word == "stat" && may_see_clients(frontend, peer).await;
+                summary(frontend, &status, nodes, lists_clients)
+            }
             Err(_) => NOT_SERVING.into(),
         },
+        "cons" | "dump" if !may_see_clients(frontend, peer).await => {
+            format!(
+                "{word} is not executed because it needs a client certificate, or --zookeeper-require-auth=false.\n"
+            )
+        }
         "dump" => dump::answer(frontend)
             .await
             .unwrap_or_else(|error| format!("{error}\n")),
@@ -56,6 +65,12 @@ pub(crate) async fn answer(frontend: &Frontend, word: &str) -> String {
         }
         _ => format!("{word} is not executed because it is not in the whitelist.\n"),
     }
+}
+
+/// Whether the sender of a word may learn the addresses and sessions of other clients.
+async fn may_see_clients(frontend: &Frontend, peer: &Peer) -> bool {
+    let may_have_auth = frontend.handle.admit_anonymous().await.is_err();
+    peer.subject.is_some() || !frontend.shared.identity.applies(may_have_auth)
 }
 
 /// Lines of a name, a separator and a value.

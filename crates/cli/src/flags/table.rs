@@ -101,13 +101,14 @@ pub struct Flag {
 }
 
 /// Flags that do not use the table's default, which is etcd's. Their descriptions say what applies instead.
-const OWN_DEFAULTS: [&str; 6] = [
+const OWN_DEFAULTS: [&str; 7] = [
     "advertise-client-urls",
     "cors",
     "host-whitelist",
     "initial-advertise-peer-urls",
     "initial-cluster",
     "log-format",
+    "zookeeper-require-auth",
 ];
 
 /// The flags of etcd, one per line: name, type and default.
@@ -215,7 +216,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Cluster, "auto-rejoin-limit", Uint, "3", "Maximum number of new IDs that --auto-rejoin gives this member in 24 hours."),
     as_etcd(Section::Cluster, "recover-from", Text, "", "NAME/CLUSTER_ID: after permanent loss of quorum, create a new cluster from member NAME, which the other members then rejoin. Writes missing from its log are lost. Set it on all members. Implies --auto-rejoin; has no other effect once the cluster ID has changed."),
     as_etcd(Section::Witness, "initial-witness", Text, "", "Witness to add if the cluster has never had one: s3://BUCKET/PATH (configured with the AWS_* variables), or http[s]://HOST:PORT/KEY on a server with etcd's API. With it, two or four members survive the loss of half."),
-    as_etcd(Section::Witness, "witness-servers", Text, "", "Comma-separated URLs of the only servers with etcd's API that this member may use as a witness. If unset, the login of --witness-user is sent to any URL that root adds."),
+    as_etcd(Section::Witness, "witness-servers", Text, "", "Comma-separated URLs of the only servers with etcd's API that this member may use as a witness. If unset, a member with --witness-user uses only the server of --initial-witness."),
     as_etcd(Section::Witness, "witness-user", Text, "", "User name for a witness with etcd's API."),
     as_etcd(Section::Witness, "witness-password-file", Text, "", "File whose first line is the password of --witness-user."),
     as_etcd(Section::Witness, "witness-trusted-ca-file", Text, "", "CA certificates for verifying an https:// witness. If unset, the system's CAs are trusted."),
@@ -279,10 +280,11 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::ZooKeeper, "zookeeper-max-session-timeout", Duration, "40s", "Longest session timeout granted to a ZooKeeper client. The shortest is 4s."),
     as_etcd(Section::ZooKeeper, "zookeeper-jaas-file", Text, "", "JAAS file with the users for SASL DIGEST-MD5: the user_NAME=\"password\" options in its Server section. Read at startup."),
     as_etcd(Section::ZooKeeper, "zookeeper-super-digest", Text, "", "Digest identity that bypasses all ACLs, as USER:HASH. The format is that of ZooKeeper's DigestAuthenticationProvider.superDigest."),
-    as_etcd(Section::ZooKeeper, "zookeeper-require-auth", Bool, "false", "Serve only ZooKeeper clients that have authenticated with SASL, a client certificate or the super digest."),
+    as_etcd(Section::ZooKeeper, "zookeeper-require-auth", Bool, "false", "Serve only ZooKeeper clients that have authenticated with SASL, a client certificate or the super digest. If unset, this applies while authentication is enabled; false admits anonymous clients even then."),
     as_etcd(Section::ZooKeeper, "zookeeper-retention", Duration, "1h", "How long old versions of nodes are kept for history and revert. They take at most about 1/16 of the quota, or 1 GiB."),
     as_etcd(Section::Consul, "listen-consul-urls", List, "", "URLs to listen on for Consul clients: http://HOST:PORT, or https://HOST:PORT with --cert-file."),
-    as_etcd(Section::Consul, "listen-consul-dns", List, "", "Addresses on which to answer DNS queries for services, over UDP and TCP: IP:PORT. DNS needs no token."),
+    as_etcd(Section::Consul, "listen-consul-dns", List, "", "Addresses on which to answer DNS queries for services, over UDP and TCP: IP:PORT."),
+    as_etcd(Section::Consul, "consul-dns-anonymous", Bool, "false", "Answer DNS queries for services although authentication is enabled. DNS has no tokens, so anyone can then look up any service."),
     as_etcd(Section::Consul, "consul-dns-max-stale", Duration, "0s", "How long a member without a leader keeps answering DNS queries. 0 means indefinitely."),
     as_etcd(Section::Consul, "consul-domain", Text, "consul", "DNS domain of the services."),
     as_etcd(Section::Consul, "consul-check-networks", List, "", "Networks to which HTTP, TCP and gRPC checks may connect, such as 10.0.0.0/8. Without any, such checks are refused."),

@@ -71,6 +71,7 @@ pub(super) fn options(values: &Values) -> Result<ConsulOptions> {
         .get(DOMAIN)
         .parse()
         .or_else(|error| wrong(format!("{}: {error}", values.called(DOMAIN))))?;
+    options.dns_anonymous = values.is_true("consul-dns-anonymous");
     options.dns_max_stale = Some(values.duration("consul-dns-max-stale")).filter(|max| !max.is_zero());
     Ok(options)
 }
@@ -134,6 +135,26 @@ mod tests {
             let zookeeper = "--listen-zookeeper-urls=tcp://127.0.0.1:2181";
             let message = refusal(&[zookeeper, &format!("--{URLS}={urls}")]);
             assert!(message.contains(expected), "{message}");
+        }
+    }
+
+    #[test]
+    fn only_a_flag_opens_dns_or_zookeeper_despite_authentication() {
+        use quorate_zookeeper::Required::{Always, Never, WithAuthentication};
+        let cases: [(&[&str], _); 3] = [
+            (&[], (false, WithAuthentication)),
+            (&["--zookeeper-require-auth"], (false, Always)),
+            (
+                &["--consul-dns-anonymous", "--zookeeper-require-auth=false"],
+                (true, Never),
+            ),
+        ];
+        for (flags, expected) in cases {
+            let set = settings(flags).unwrap();
+            assert_eq!(
+                (set.consul.dns_anonymous, set.zookeeper.credentials.are_required),
+                expected
+            );
         }
     }
 

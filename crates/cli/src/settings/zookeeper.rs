@@ -8,7 +8,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use quorate_server::{Address, ZooKeeperOptions, ZooKeeperPort};
-use quorate_zookeeper::{MIN_TIMEOUT_MS, parse_jaas};
+use quorate_zookeeper::{MIN_TIMEOUT_MS, Required, parse_jaas};
 
 use super::addresses::{TakenAddresses, without_brackets};
 use super::{Result, SettingsErrors, wrong};
@@ -17,6 +17,7 @@ use crate::urls::Url;
 
 pub(super) const URLS: &str = "listen-zookeeper-urls";
 const JAAS_FILE: &str = "zookeeper-jaas-file";
+const REQUIRE_AUTH: &str = "zookeeper-require-auth";
 const SUPER_DIGEST: &str = "zookeeper-super-digest";
 const MAX_TIMEOUT: &str = "zookeeper-max-session-timeout";
 
@@ -70,7 +71,13 @@ pub(super) fn options(values: &Values, errors: &mut SettingsErrors) -> ZooKeeper
     options.max_session_timeout = errors.or_nothing(max_session_timeout(values));
     options.credentials.super_digest = errors.or_nothing(super_digest(values));
     options.credentials.sasl_users = errors.or_nothing(sasl_users(values));
-    options.credentials.are_required = values.is_true("zookeeper-require-auth");
+    options.credentials.are_required = if !values.is_set(REQUIRE_AUTH) {
+        Required::WithAuthentication
+    } else if values.is_true(REQUIRE_AUTH) {
+        Required::Always
+    } else {
+        Required::Never
+    };
     options
 }
 

@@ -102,6 +102,12 @@ pub(super) fn clients(evidence: &Evidence, check: &mut Check) {
                 fix,
             );
         }
+        if recent.zookeeper_anonymous > 0 {
+            let connections = counted(recent.zookeeper_anonymous, "anonymous ZooKeeper connection");
+            let fix = "Give the clients SASL users or certificates, or admit anyone with \
+                       `--zookeeper-require-auth=false`. The member's log has their addresses.";
+            check.add(Warning, format!("{on}, the member refused {connections}."), fix);
+        }
         if recent.refused_origins > 0 {
             let requests = counted(recent.refused_origins, "request");
             let message = format!("{on}, the origin check refused {requests} from web pages.");

@@ -93,19 +93,30 @@ pub(super) fn upgrade(upgrade: Option<&Upgrade>, check: &mut Check) {
     check.advise(severity, &upgrade.summary, fix, remedies);
 }
 
-/// `auth enable` does not protect the ZooKeeper port.
-pub(super) fn anonymous_port(cluster: &Cluster, check: &mut Check) {
-    let open = reports(cluster).filter(|(_, it)| {
-        it.settings
-            .get("zookeeper-require-auth")
-            .is_some_and(|value| value == "false")
-    });
-    let names = Vec::from_iter(open.map(|(member, _)| member.name.as_str())).join(", ");
-    if !names.is_empty() {
-        let fix = "Give the clients SASL users or certificates, and set `--zookeeper-require-auth`.";
+/// The ports whose clients have no Quorate user, while authentication is enabled.
+pub(super) fn anonymous_ports(cluster: &Cluster, check: &mut Check) {
+    let with_false = |flag: &str| {
+        names(cluster, |member| {
+            let value = member.report.as_ref().and_then(|it| it.settings.get(flag));
+            value.is_some_and(|value| value == "false")
+        })
+    };
+    if let Some(names) = with_false("zookeeper-require-auth") {
+        let fix = "Give the clients SASL users or certificates, and set `--zookeeper-require-auth=true`.";
         check.add(
             Warning,
             format!("Authentication is enabled, but anyone can use the ZooKeeper port of {names}."),
+            fix,
+        );
+    }
+    if let Some(names) = with_false("consul-dns-anonymous") {
+        let fix =
+            "Let anyone look up services with `--consul-dns-anonymous`, or remove `--listen-consul-dns`.";
+        check.add(
+            Warning,
+            format!(
+                "Authentication is enabled, so the DNS port of {names} refuses all queries for services."
+            ),
             fix,
         );
     }

@@ -20,6 +20,9 @@ use crate::{Caller, Code, Common, Error};
 
 /// Follows the tree. It is called while the state machine is locked, so it must be quick.
 pub trait TreeObserver: Send + Sync {
+    /// Whether authentication is enabled after the entry that was just applied. This is called for each entry that may
+    /// have changed that, and before the effects of every entry, so no session begins before the observer knows it.
+    fn auth_enabled(&self, is_enabled: bool);
     /// An entry with these effects was applied. No read has seen it yet. The end of a large session takes several calls.
     fn applied(&self, effects: &[Effect]);
     /// A batch of entries has ended.

@@ -96,6 +96,12 @@ impl Environment for Context {
                 self.options.zookeeper.credentials.are_required.to_string(),
             ));
         }
+        if !self.options.dns_ports.is_empty() {
+            settings.push((
+                "consul-dns-anonymous",
+                self.options.consul.dns_anonymous.to_string(),
+            ));
+        }
         let audit_log = self.options.audit_log.as_ref();
         settings.extend(audit_log.map(|log| ("audit-log-reads", log.includes_reads().to_string())));
         if let Some(backup) = &config.backup {

@@ -139,6 +139,7 @@ fn totals(ctx: &Context) -> Counts {
     totals.refused_origins = ctx.recent.refused_origins.load(Relaxed);
     (totals.consul_requests, totals.consul_failures) = ctx.consul_responses.totals();
     totals.zookeeper_disconnects = ctx.zookeeper.as_ref().map_or(0, |it| it.unserved_connections());
+    totals.zookeeper_anonymous = ctx.zookeeper.as_ref().map_or(0, |it| it.refused_anonymous());
     totals
 }
 

@@ -434,8 +434,10 @@ async fn each_request_of_zookeeper_has_one_line() {
 
 #[tokio::test]
 async fn zookeeper_logs_a_client_that_has_not_authenticated() {
-    let audited =
-        Audited::start_with(false, |options| options.zookeeper.credentials.are_required = true).await;
+    let audited = Audited::start_with(false, |options| {
+        options.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always
+    })
+    .await;
     let mut client = ZooKeeper::connect(address(&audited.one.server)).await;
     client.call(zk::get_data("/a", false)).await;
     assert_eq!(

@@ -324,7 +324,7 @@ async fn a_raised_request_limit_applies_to_both_protocols() {
 #[tokio::test]
 async fn only_a_verified_identity_passes_when_authentication_is_required() {
     let require = |options: &mut ServerOptions| {
-        options.zookeeper.credentials.are_required = true;
+        options.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always;
         options.zookeeper.credentials.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
     };
     let (one, mut anonymous, _) = start(require, |_| {}).await;
@@ -337,10 +337,6 @@ async fn only_a_verified_identity_passes_when_authentication_is_required() {
             .await;
         assert_eq!(client.call(create("/a", "", EPHEMERAL)).await.error, error);
         let dump = word(address(&one.server), "dump").await;
-        assert_eq!(
-            dump.contains(&format!("{:#x}:\n\t(nodes: 1)", client.session.id)),
-            error == 0,
-            "{dump}"
-        );
+        assert!(dump.starts_with("dump is not executed"), "{dump}");
     }
 }

@@ -1,5 +1,6 @@
 //! The ZooKeeper port as a client sees it. This file starts the servers; the modules have the tests.
 
+mod anonymous;
 pub mod client;
 mod cluster;
 pub mod limits;

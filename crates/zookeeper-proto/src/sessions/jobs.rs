@@ -47,6 +47,7 @@ impl Sessions {
     /// Answers the requests that need no job, and returns the next job. `time` is the wall clock in milliseconds
     /// since the Unix epoch. Call this after every other event of the connection.
     pub fn next_job(&mut self, id: ConnectionId, now: u64, time: i64) -> Option<Job> {
+        let requires_identity = self.requires_identity();
         loop {
             let connection = self.connections.get_mut(&id).filter(|found| !found.is_busy)?;
             let job = match &connection.phase {
@@ -61,7 +62,7 @@ impl Sessions {
                 })),
                 Phase::Serving if connection.output.len() > MAX_BACKLOG_BYTES => return None,
                 Phase::Serving
-                    if self.config.credentials.are_required
+                    if requires_identity
                         && !connection.identities.has_verified()
                         && needs_identity(
                             &connection.requests.front()?.request.body,

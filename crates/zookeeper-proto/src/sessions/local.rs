@@ -23,6 +23,26 @@ pub(super) fn needs_identity(body: &Body, connected_ms: u64) -> bool {
 }
 
 impl Sessions {
+    pub(super) fn requires_identity(&self) -> bool {
+        self.config.credentials.are_required.applies(self.is_auth_enabled)
+    }
+
+    /// Takes the cluster's state after an entry, before its [effects](Sessions::applied). When anonymous clients lose
+    /// their access, their connections end, and with them their watches and unsent replies. The sessions live on, so a
+    /// client that was about to authenticate can still do so.
+    pub fn set_auth_enabled(&mut self, is_enabled: bool) {
+        let was_required = self.requires_identity();
+        self.is_auth_enabled = is_enabled;
+        if was_required || !self.requires_identity() {
+            return;
+        }
+        for id in Vec::from_iter(self.attached.values().copied()) {
+            if !self.connections[&id].identities.has_verified() {
+                self.abort(id, CloseReason::Unauthenticated);
+            }
+        }
+    }
+
     /// Refuses the next request, and closes the connection.
     pub(super) fn refuse_anonymous(&mut self, id: ConnectionId, now: u64) {
         let zxid = self.connections[&id].zxid;

@@ -89,6 +89,8 @@ pub struct Progress {
 #[derive(Debug, Default)]
 pub struct Sessions {
     config: Config,
+    /// The cluster's state at the last applied entry.
+    is_auth_enabled: bool,
     connections: BTreeMap<ConnectionId, Connection>,
     /// The connections that are serving, by session.
     attached: BTreeMap<i64, ConnectionId>,

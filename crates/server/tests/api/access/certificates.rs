@@ -102,7 +102,7 @@ async fn start(settings: Settings, authority: &Authority) -> One {
         .extend(settings.restricts_hosts.then(|| ALLOWED_HOST.to_owned()));
     let mut options = crate::zookeeper::options();
     options.zookeeper_ports.push(ZooKeeperPort::new(any, true));
-    options.zookeeper.credentials.are_required = true;
+    options.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always;
     options.zookeeper.credentials.super_digest = Some(digest(SUPER));
     options.consul_ports = [false, true].map(|tls| ConsulPort::new(any, tls)).into();
     let one = One::start_with_options(options, |config| {

@@ -11,7 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpStream, UdpSocket};
 
 use super::{eventually, ready, start_with, three_configs};
-use crate::support::{Scratch, in_time};
+use crate::support::{Scratch, http_with, in_time};
 
 fn options() -> ServerOptions {
     let mut options = super::options();
@@ -77,7 +77,9 @@ fn summary(response: &[u8]) -> String {
 
 #[tokio::test]
 async fn names_resolve_to_the_instances_that_are_not_critical() {
-    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let mut options = options();
+    options.consul.dns_anonymous = true;
+    let (one, consul) = start_with(options, |config| config.auth.bcrypt_cost = 4).await;
     for (address, tag, status) in [
         ("127.0.0.2", "v1.2", "passing"),
         ("127.0.0.3", "b", "warning"),
@@ -244,4 +246,33 @@ async fn aliases_both_families_and_any_type_are_served_in_the_domain() {
         (&response[3..8], &response[12..end]),
         (&[0, 0, 1, 0, 0][..], &query[12..])
     );
+}
+
+#[tokio::test]
+async fn services_are_refused_while_authentication_is_enabled() {
+    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    consul
+        .register(json!({"Name": "web", "Address": "127.0.0.2"}))
+        .await;
+    let server = one.server.dns_addresses()[0];
+    let answer = udp(server, &query("web.service.consul", TYPE::A)).await;
+    assert_eq!(summary(&answer), "127.0.0.2");
+
+    crate::auth::set_up(&one.channel).await;
+    for name in [
+        "web.service.consul",
+        "_web._tcp.service.consul",
+        "none.service.consul",
+    ] {
+        let query = query(name, TYPE::SRV);
+        for response in [udp(server, &query).await, tcp(server, &query).await] {
+            assert_eq!(summary(&response), "Refused", "{name}");
+        }
+    }
+    let header = format!(
+        "authorization: {}",
+        crate::auth::token(&one.channel, "root").await
+    );
+    let (_, findings) = http_with(one.address, &header, "/admin/v1/doctor", "{}").await;
+    assert!(findings.contains("--consul-dns-anonymous"), "{findings}");
 }
