@@ -10,7 +10,7 @@ requests! {
     "session" Read: SessionRequest -> Session {}
 
     /// Exchanges a password for a token, which later calls send in the `Authorization` header. Without
-    /// a leader, the token is valid only at the member that issued it, and only for calls that change nothing.
+    /// a leader, the token is valid only at the member that issued it, and only for diagnostics: it gives no keys or values.
     "login" Read: LoginRequest -> Login {
         /// The user's name.
         pub user: String,

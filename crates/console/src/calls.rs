@@ -22,6 +22,21 @@ use crate::{
 /// How often a long call reports its progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The only calls that accept the token of a login without a leader, whose password may have been revoked. They change
+/// nothing, and show that caller no keys or values.
+const DIAGNOSTICS: [&str; 10] = [
+    admin::session::SessionRequest::NAME,
+    admin::session::NameRequest::NAME,
+    admin::cluster::MemberRequest::NAME,
+    admin::cluster::ClusterRequest::NAME,
+    admin::cluster::DetailedEventsRequest::NAME,
+    admin::cluster::BackupsRequest::NAME,
+    admin::upgrade::UpgradeRequest::NAME,
+    admin::witness::WitnessRequest::NAME,
+    admin::repair::RepairsRequest::NAME,
+    admin::doctor::DoctorRequest::NAME,
+];
+
 /// Progress reports, then one result as JSON or one error.
 pub type Frames = BoxStream<'static, Frame<Payload>>;
 
@@ -101,11 +116,10 @@ impl Console {
         name: String,
         request: Received,
     ) -> Frames {
-        let kind = kind(&name);
-        let is_long = kind.is_some_and(Kind::is_long);
+        let is_long = kind(&name).is_some_and(Kind::is_long);
         let (progress, link) = (Reporter::default(), client.link.clone());
         let mut caller = client.caller(headers);
-        caller.credentials.accepts_local_token = kind.is_some_and(|kind| !kind.writes());
+        caller.credentials.accepts_local_token = DIAGNOSTICS.contains(&name.as_str());
         let ctx = Context {
             console: self.clone(),
             caller,

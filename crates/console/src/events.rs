@@ -41,6 +41,11 @@ pub(crate) async fn events(
     let answers = ctx.console.ask_all(&root, EventsQuestion { since, limit }).await;
     let mut response = DetailedEvents::default();
     response.missing = answers.missing();
-    response.events = merge_detailed(answers.answers.into_iter().map(|(_, records)| records), limit);
+    let hides_data = ctx.caller.credentials.has_local_token();
+    let visible = |(_, mut records): (_, Vec<Record>)| {
+        records.retain(|record| !(hides_data && record.names_data()));
+        records
+    };
+    response.events = merge_detailed(answers.answers.into_iter().map(visible), limit);
     Ok(response)
 }

@@ -42,30 +42,42 @@ test("leadership is transferred, and the page follows the death of the leader an
   ).toBeVisible();
 });
 
-test("without a quorum, login and reads work, and a write reports its failure", async ({ page, cluster }) => {
+test("without a quorum, an earlier login reads keys, and a new one only diagnostics", async ({
+  page,
+  browser,
+  cluster,
+}) => {
   await cluster.put(["/minority/key", "kept"]);
   const [server, ...others] = cluster.members;
-  // A linearizable read makes sure that this member has applied the write.
-  await cluster.get("/minority/key");
+  // The login also makes sure that this member has applied the write.
+  await open(page, server, "overview");
   await Promise.all(others.map((member) => cluster.kill(member)));
   await expect.poll(async () => (await cluster.etcd("maintenance/status", {})).leader ?? "0").toBe("0");
-  await open(page, server, "overview");
-  await expect(page.getByRole("alert")).toContainText("No quorum");
-  await expect(region(page, "Doctor's findings")).toContainText("critical");
   await page.goto(`${server.url}/ui/#/keys?key=/minority/key`);
   await expect(region(page, "Key")).toContainText("may be out of date");
   await expect(region(page, "Key").getByLabel("Value")).toHaveText("kept");
-
   await button(page, "Edit").click();
   await page.getByRole("dialog").getByLabel("Value").fill("later");
   await button(page, "Save").click();
-  await expect(page.getByRole("dialog")).toContainText(/Nothing was written|Saving again is safe/);
+  await expect(page.getByRole("dialog")).toContainText("Saving again is safe");
+
+  const other = await browser.newPage();
+  await open(other, server, "overview");
+  await expect(other.getByRole("alert")).toContainText("No quorum");
+  await expect(region(other, "Doctor's findings")).toContainText("critical");
+  await other.goto(`${server.url}/ui/#/keys?key=/minority/key`);
+  await expect(other.getByRole("main")).toContainText("permits only diagnostics");
+  await expect(other.getByRole("main")).not.toContainText("kept");
+
   await cluster.restartAll();
   await button(page, "Save").click();
-  await dialog(page, "Log in again").getByLabel("Password").fill(PASSWORD);
-  await button(page, "Log in").click();
   await expect.poll(() => cluster.text("/minority/key")).toBe("later");
   await expect(page.getByRole("alert")).toHaveCount(0);
+  await other.reload();
+  await dialog(other, "Log in again").getByLabel("Password").fill(PASSWORD);
+  await button(other, "Log in").click();
+  await expect(region(other, "Key").getByLabel("Value")).toHaveText("later");
+  await other.close();
 });
 
 test("a write whose response is lost is reported as unknown, and can be repeated", async ({ page, cluster }) => {

@@ -47,7 +47,7 @@ async fn a_password_shows_the_survivors_without_a_quorum() {
         ("endpoint hashkv", "HASH"),
         ("member list --serializable", " n4 "),
         ("events", "n1"),
-        ("top -o json", "n3"),
+        ("events -o json", "n3"),
     ] {
         let line = format!("{command} --user root:secret --endpoints {url}");
         says(&quorate_until_ok(&words(&line)).await, &[part]);

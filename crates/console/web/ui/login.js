@@ -9,6 +9,8 @@ import { onSharedLogin } from "../core/tabs.js";
 import { openDialog } from "./dialog.js";
 import { button, field, notice, textInput } from "./widgets.js";
 
+const LIMITED = "A login without a leader permits only diagnostics.";
+
 /**
  * @param {string | null} knownUser
  * @param {() => void} onLogin
@@ -58,16 +60,16 @@ export async function loginAgain() {
   if (!(now instanceof ApiError) && !now.auth_enabled) logOut();
   // The user has just logged in again in another tab.
   if (sessionStorage.getItem(TOKEN) !== token) return;
-  // A login without a leader gives a token that only reads. Another one would be no better.
-  const isReadOnly = !(now instanceof ApiError) && now.user !== null;
-  if (isReadOnly && !now.has_leader) {
-    throw new ApiError(Code.FAILED_PRECONDITION, "Nothing was written, because the cluster has no leader.");
+  // A login without a leader gives a token only for diagnostics. Another one would be no better.
+  const isLimited = !(now instanceof ApiError) && now.user !== null;
+  if (isLimited && !now.has_leader) {
+    throw new ApiError(Code.FAILED_PRECONDITION, `${LIMITED} The cluster still has no leader.`);
   }
   const { fields, submitButton, submit } = loginFields(session.user, () => {
     if (session.user === null) location.reload();
     dialog.close();
   });
-  let reason = isReadOnly ? "A login without a leader permits only reading." : "Your session has expired.";
+  let reason = isLimited ? LIMITED : "Your session has expired.";
   if (session.user === null) reason = "The cluster now requires authentication.";
   const dialog = openDialog({
     title: "Log in again",

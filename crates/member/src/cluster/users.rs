@@ -153,7 +153,7 @@ impl Cluster {
 
     /// Like [`login`](Cluster::login), but also on a learner and without a leader, so that an operator can look at a
     /// cluster that is down. Without a leader, the password is checked against this member's copy of the users. The
-    /// token is then valid only here, and only [for reading](crate::Credentials::accepts_local_token).
+    /// token is then valid only here, and only [for diagnostics](crate::Credentials::accepts_local_token).
     ///
     /// # Errors
     /// See [`Error`].

@@ -4,6 +4,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use super::auth::tokens;
+
 /// The sender of a request. The default is an anonymous caller.
 #[derive(Clone, Debug, Default)]
 pub struct Caller {
@@ -24,8 +26,17 @@ pub struct Credentials {
     /// The common name of a client certificate that the TLS handshake has verified.
     pub certificate_name: Option<Arc<str>>,
     /// Whether `token` may be one that this member issued without a leader. The password behind such a token may
-    /// have been changed long before, so this must be false for a request that changes anything.
+    /// have been changed long before, so this must be false for a request that changes anything, or whose response may
+    /// contain a key or a value.
     pub accepts_local_token: bool,
+}
+
+impl Credentials {
+    /// Whether `token` has the form of one that a member has issued without a leader.
+    pub fn has_local_token(&self) -> bool {
+        let login = self.token.as_deref().and_then(tokens::split);
+        login.is_some_and(|(_, index)| index == tokens::LOCAL_INDEX)
+    }
 }
 
 impl fmt::Debug for Credentials {

@@ -9,6 +9,7 @@
 //! | requests, each with the permissions that it needs | `probes` |
 //! | sending a request and judging its response | `wire`, `checker` |
 //! | tokens and passwords, valid and revoked | `logins` |
+//! | logins without a leader | `leaderless` |
 //! | watchers that outlive a change | `watchers` |
 //! | three members that restart, lag and repair themselves | `cluster`, `network` |
 //! | the tests for etcd, Consul and the admin API | `campaign` |
@@ -21,6 +22,7 @@ mod changes;
 mod checker;
 mod cluster;
 mod data;
+mod leaderless;
 mod logins;
 mod model;
 mod network;

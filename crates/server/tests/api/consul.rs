@@ -51,7 +51,7 @@ async fn ready(server: &Server) -> Client {
 }
 
 /// The configurations of three members.
-fn three_configs(scratch: &Scratch) -> Vec<ServerConfig> {
+pub fn three_configs(scratch: &Scratch) -> Vec<ServerConfig> {
     let all: Vec<(u64, u16)> = (1..).zip(free_ports(3)).collect();
     let config = |(id, port): &(u64, u16)| {
         let mut config = configure(NodeId(*id), 77, members(&all), scratch.0.join(format!("n{id}")));
@@ -63,7 +63,7 @@ fn three_configs(scratch: &Scratch) -> Vec<ServerConfig> {
 }
 
 /// Starts members with a Consul port. The one that was elected is last.
-async fn start_all(configs: Vec<ServerConfig>) -> Vec<Server> {
+pub async fn start_all(configs: Vec<ServerConfig>) -> Vec<Server> {
     let mut servers = Vec::new();
     for config in configs {
         servers.push(

@@ -21,7 +21,7 @@ impl Permit<'_> {
     }
 
     /// Like [`requester`](Permit::requester), for a token of the form `USER:PASSWORD`. Such a token does not
-    /// expire, which suits clients that cannot log in.
+    /// expire, which suits clients that cannot log in. Like a login, its first use at this member needs a leader.
     pub async fn password_requester(&self) -> Result<Option<Requester>, Error> {
         self.gate.ready().await?;
         let Some(token) = self
@@ -42,14 +42,15 @@ impl Permit<'_> {
         let (passwords, (mut hash, mut revision)) = (&self.gate.auth.passwords, stored());
         if !hash
             .as_ref()
-            .is_some_and(|hash| passwords.is_known(name, password, hash))
+            .is_some_and(|hash| passwords.is_confirmed(name, password, hash))
         {
-            // The user may have just been added through another member.
-            Box::pin(self.store().sync_if_led()).await?;
+            // This member may have missed the addition of the user, or a change of the password.
+            Box::pin(self.store().sync()).await?;
             (hash, revision) = stored();
             if !Box::pin(passwords.check(self.caller.address, name, password, hash.as_ref())).await? {
                 return Err(AuthError::Failed.into());
             }
+            passwords.confirm(name, hash.as_ref());
         }
         let user = name.to_owned();
         Ok(Some(Requester { user, revision }))
@@ -108,8 +109,7 @@ impl Gate {
         let Some(token) = &credentials.token else {
             return Ok(None);
         };
-        let login = tokens::split(token);
-        if login.is_some_and(|(_, index)| index == tokens::LOCAL_INDEX) {
+        if credentials.has_local_token() {
             if !credentials.accepts_local_token {
                 return Err(AuthError::InvalidToken.into());
             }
@@ -120,7 +120,7 @@ impl Gate {
         if let Some(jwt) = &self.auth.jwt {
             return Ok(Some(jwt.user(token)?));
         }
-        if login.is_some_and(|(_, index)| index > self.member.status.borrow().applied.0) {
+        if tokens::split(token).is_some_and(|(_, index)| index > self.member.status.borrow().applied.0) {
             self.store.sync().await?;
         }
         Ok(None)

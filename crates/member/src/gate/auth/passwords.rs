@@ -53,6 +53,8 @@ struct Known {
     /// The user's stored hash.
     hash: Bytes,
     password_mac: hmac::Tag,
+    /// Whether a leader has confirmed that `hash` was current at one of the checks.
+    is_confirmed: bool,
 }
 
 impl Passwords {
@@ -90,11 +92,27 @@ impl Passwords {
 
     /// Whether [`check`](Passwords::check) has accepted this password for this hash before.
     pub fn is_known(&self, user: &str, password: &str, hash: &Bytes) -> bool {
+        self.confirmation(user, password, hash).is_some()
+    }
+
+    /// Whether the password is known, and was also [confirmed](Passwords::confirm).
+    pub fn is_confirmed(&self, user: &str, password: &str, hash: &Bytes) -> bool {
+        self.confirmation(user, password, hash) == Some(true)
+    }
+
+    /// `None` if the password is not known.
+    fn confirmation(&self, user: &str, password: &str, hash: &Bytes) -> Option<bool> {
         let known = lock(&self.0.known);
-        let known = known.get(user).filter(|known| known.hash == hash);
-        known.is_some_and(|it| {
-            hmac::verify(&self.0.key, significant(password), it.password_mac.as_ref()).is_ok()
-        })
+        let known = known.get(user).filter(|known| known.hash == hash)?;
+        hmac::verify(&self.0.key, significant(password), known.password_mac.as_ref()).ok()?;
+        Some(known.is_confirmed)
+    }
+
+    /// Notes that the hash of a successful check came from a linearizable read.
+    pub fn confirm(&self, user: &str, hash: Option<&Bytes>) {
+        if let Some(known) = lock(&self.0.known).get_mut(user) {
+            known.is_confirmed |= Some(&known.hash) == hash;
+        }
     }
 
     /// Whether a password is that of `user`, whose stored hash is `hash`; `None` if there is no such user. A login
@@ -200,7 +218,14 @@ impl Shared {
         let matches = self.work(move || bcrypt::verify(password, &text).unwrap_or(false));
         let is_right = matches.await? && exists;
         if is_right {
-            lock(&self.known).insert(user.to_owned(), Known { hash, password_mac });
+            lock(&self.known).insert(
+                user.to_owned(),
+                Known {
+                    hash,
+                    password_mac,
+                    is_confirmed: false,
+                },
+            );
         }
         Ok(is_right)
     }

@@ -45,6 +45,11 @@ impl Record {
         mark.strip_suffix('/')
     }
 
+    /// Whether the message names stored data: a prefix of keys, or instances of services.
+    pub fn names_data(&self) -> bool {
+        self.event.kind == EventKind::MassDelete || self.is_marked(CATALOG)
+    }
+
     fn is_marked(&self, mark: &str) -> bool {
         self.key.as_ref().is_some_and(|key| key.starts_with(mark))
     }

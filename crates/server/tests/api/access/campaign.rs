@@ -192,10 +192,7 @@ async fn a_token_from_a_login_without_a_leader_changes_nothing_when_the_leader_i
         user: Some(ROOT.into()),
         ..Caller::invalid(local)
     };
-    let read = Probe::new(
-        Request::admin("keys/get", json!({"key": base64(KEYS[0])})),
-        [Need::Root],
-    );
+    let read = Probe::new(Request::admin("member", json!({})), [Need::Root]);
     checker.check(issuer, &valid, &read).await;
 }
 
@@ -399,10 +396,10 @@ async fn miss_changes(checker: &mut Checker, fault: Fault, member: usize) {
     }
 }
 
-/// A token from a login without a leader is valid only at its member, and only for admin calls that change nothing.
+/// A token from a login without a leader is valid only at its member, and only for diagnostics.
 async fn check_local_tokens(checker: &mut Checker, issuer: usize, root: &str, revoked: &str) {
     let key = json!({"key": base64(KEYS[0])});
-    let read = Probe::new(Request::admin("keys/get", key.clone()), [Need::Root]);
+    let read = Probe::new(Request::admin("member", json!({})), [Need::Root]);
     let valid = Caller {
         user: Some(ROOT.into()),
         may_reject: [true; MEMBERS],
@@ -416,6 +413,7 @@ async fn check_local_tokens(checker: &mut Checker, issuer: usize, root: &str, re
     let invalid = Caller::invalid(root.into());
     checker.check((issuer + 1) % MEMBERS, &invalid, &read).await;
     for request in [
+        Request::admin("keys/get", key.clone()),
         Request::admin("keys/put", key.clone()),
         Request::etcd::<pb::PutRequest>("KV/Put", "kv/put", key.clone()),
         Request::etcd::<pb::RangeRequest>("KV/Range", "kv/range", key),
