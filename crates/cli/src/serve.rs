@@ -200,11 +200,6 @@ fn run_with(mut values: Values, program: Program, listeners: Vec<Arc<TcpListener
     for remark in &values.remarks {
         tracing::warn!("{remark}");
     }
-    if !values.get("witness-user").is_empty() && values.get("witness-servers").is_empty() {
-        tracing::warn!(
-            "the login of --witness-user is sent to any URL that root adds; set --witness-servers"
-        );
-    }
     // From here on the log says why the server ended.
     run_logged(&values, listeners)
         .inspect_err(|failure| tracing::error!(error = failure.message, "fatal error"))

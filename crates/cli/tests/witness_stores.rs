@@ -117,7 +117,6 @@ async fn a_former_member_is_told_to_keep_the_retired_record() {
 
 #[tokio::test]
 async fn the_login_goes_only_to_the_listed_servers_and_needs_only_one_key() {
-    const WARNING: &str = "set --witness-servers";
     let store = single("witness-store", &["--bcrypt-cost=4"]).await;
     for command in [
         "user add root:secret",
@@ -134,21 +133,41 @@ async fn the_login_goes_only_to_the_listed_servers_and_needs_only_one_key() {
     std::fs::write(&password, "secret").unwrap();
     let password = format!("--witness-password-file={}", password.display());
     let mut member = Server::single(dir.path(), &["--witness-user=member", &password]);
+    let refuses_another_server = |member: &Server| {
+        let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let refused = add(member, &format!("http://{}/record", other.local_addr().unwrap()));
+        ends(&refused, 1, &["--witness-servers"]);
+        other.set_nonblocking(true).unwrap();
+        assert!(other.accept().is_err());
+    };
     member.start_and_serve().await;
-    says(&member.log_text(), &[WARNING]);
+    refuses_another_server(&member);
+    member.kill();
+
+    member.add_flag(&format!("--witness-servers=http://127.0.0.1:1,{url}"));
+    member.start_and_serve().await;
+    refuses_another_server(&member);
     add_until_ok(&member, &url).await;
+    member.kill();
+
+    // As after an upgrade that has skipped the flag.
+    member.add_flag("--witness-servers=");
+    member.start_and_serve().await;
+    wait_for("the log and doctor to name the flag", async || {
+        let findings = member.admin("doctor", &serde_json::json!({})).to_string();
+        let names_flag = |text: &str| text.contains("--witness-servers");
+        (names_flag(&findings) && names_flag(&member.log_text())).then_some(())
+    })
+    .await;
     run(&member, "witness remove");
+    member.kill();
+
+    member.add_flag(&format!("--initial-witness={url}"));
+    member.start_and_serve().await;
+    refuses_another_server(&member);
+    add_until_ok(&member, &url).await;
     member.kill();
 
     member.add_flag("--witness-servers=127.0.0.1:1");
     refuses(member.flags(), 2, &["--witness-servers"]).await;
-    member.add_flag(&format!("--witness-servers=http://127.0.0.1:1,{url}"));
-    member.start_and_serve().await;
-    assert_eq!(member.log_text().matches(WARNING).count(), 1);
-    let other = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    let refused = add(&member, &format!("http://{}/record", other.local_addr().unwrap()));
-    ends(&refused, 1, &["--witness-servers"]);
-    other.set_nonblocking(true).unwrap();
-    assert!(other.accept().is_err());
-    add_until_ok(&member, &url).await;
 }

@@ -196,7 +196,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     options.audit_log = extra.audit_log.clone();
     (options.shrink, options.disk) = (extra.shrink, extra.disk.clone());
     options.initial_witness = extra.initial_witness.clone();
-    let (stores, started) = crate::witness::stores(extra.witness_credentials.clone());
+    let (stores, started) = crate::witness::stores(&extra);
     options.witness_store = Some(stores);
     if max_probes > 0 {
         let runtime = runtimes.add("quorate-checks").map_err(no_threads)?;

@@ -1,17 +1,28 @@
-//! Lets the witness's stores read this member's own keys, which shows whether a URL leads back to this cluster.
+//! Creates the witness's stores. They can read this member's own keys, which shows whether a URL leads back to this
+//! cluster.
 
 use std::io;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use quorate::WitnessRequest;
-use quorate_backup::witness::{Credentials, Stores};
+use quorate_backup::witness::{Location, Stores};
 use quorate_kv::RangeRequest;
 use quorate_replica::Replica;
 use tokio::sync::watch;
 
+use crate::ServerOptions;
+
 /// The replica needs the stores to start, so it is sent to them afterwards.
-pub(crate) fn stores(credentials: Credentials) -> (Arc<Stores>, watch::Sender<Weak<Replica>>) {
+pub(crate) fn stores(options: &ServerOptions) -> (Arc<Stores>, watch::Sender<Weak<Replica>>) {
+    let mut credentials = options.witness_credentials.clone();
+    // The initial witness is part of this member's own settings, so it may get the login too.
+    if credentials.login.is_some()
+        && credentials.servers.is_empty()
+        && let Some(Ok(Location::Key { endpoint, .. })) = options.initial_witness.as_deref().map(str::parse)
+    {
+        credentials.servers.push(endpoint);
+    }
     let (started, replica) = watch::channel(Weak::new());
     let own_keys = move |key| -> WitnessRequest<_> { Box::pin(read(replica.clone(), key)) };
     let stores = Stores::with_own_keys(credentials, Some(Box::new(own_keys)));

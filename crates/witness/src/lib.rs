@@ -48,8 +48,8 @@ pub struct Credentials {
     pub tls: TlsOptions,
     /// A user and a password.
     pub login: Option<Arc<Login>>,
-    /// The only servers that this member connects to, as `http[s]://HOST:PORT`. If there are none, the login is sent
-    /// to any server that is added as a witness.
+    /// The only servers that this member connects to, as `http[s]://HOST:PORT`. Whoever adds a witness chooses its URL,
+    /// so a [`login`](Credentials::login) needs this list. Without either, any server may be used.
     pub servers: Vec<String>,
 }
 
@@ -196,8 +196,11 @@ impl Clients {
     /// Each request has a new connection, so none is found broken when it is needed, and renewed certificates apply.
     fn server(&self, endpoint: String) -> io::Result<Cluster> {
         let allowed = &self.credentials.servers;
-        if !allowed.is_empty() && !allowed.iter().any(|it| it.eq_ignore_ascii_case(&endpoint)) {
-            let why = format!("{endpoint} is not among this member's --witness-servers");
+        let is_restricted = !allowed.is_empty() || self.credentials.login.is_some();
+        if is_restricted && !allowed.iter().any(|it| it.eq_ignore_ascii_case(&endpoint)) {
+            let why = format!(
+                "{endpoint} is not among this member's --witness-servers; add it there and restart the member"
+            );
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         let options = Options {

@@ -209,3 +209,18 @@ async fn the_scheme_the_host_and_the_port_of_a_server_must_be_listed() {
         assert!(stores.clients.server(other.into()).is_err(), "{other}");
     }
 }
+
+#[tokio::test]
+async fn a_login_goes_to_no_server_that_is_not_listed() {
+    let login = Arc::new(Login::with_password("user".into(), "password".into()));
+    for (login, is_used) in [(None, true), (Some(login), false)] {
+        let stores = Stores::new(Credentials {
+            login,
+            ..Credentials::default()
+        });
+        assert_eq!(
+            stores.clients.server("http://127.0.0.1:1".into()).is_ok(),
+            is_used
+        );
+    }
+}
