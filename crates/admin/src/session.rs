@@ -1,6 +1,6 @@
 //! Who the caller is, and the users and roles of the cluster.
 
-use crate::Blob;
+use crate::{Blob, Done};
 
 requests! {
     /// Names the cluster. Any user may ask.
@@ -16,6 +16,13 @@ requests! {
         pub user: String,
         /// The password.
         pub password: String,
+    }
+
+    /// Revokes a token on all members. It needs no other credentials, and is safe to repeat. Without a leader it fails,
+    /// but the responding member no longer accepts the token. It also fails for a JWT, which cannot be revoked.
+    "logout" Write: LogoutRequest -> Done {
+        /// The token.
+        pub token: String,
     }
 
     /// Lists users and roles. Needs `root`.

@@ -144,18 +144,15 @@ async fn log_in_without_a_leader(test: &str, tokens: &str) {
     let survivor = &cluster.servers[0];
     has(survivor, "has_leader", false).await;
 
-    assert!(survivor.admin_as(None, "users", &json!({})).is_err());
+    assert!(survivor.admin_as(None, "member", &json!({})).is_err());
     let wrong = survivor.admin_as(None, "login", &json!({ "user": "root", "password": "wrong" }));
     says(
         &wrong.expect_err("it is refused").to_string(),
         &["authentication failed"],
     );
     let token = survivor.admin_login("root", "secret");
-    let users = survivor.admin_as(Some(&token), "users", &json!({}));
-    assert_eq!(
-        users.expect("the users")["users"],
-        json!([{ "name": "root", "roles": ["root"] }])
-    );
+    let member = survivor.admin_as(Some(&token), "member", &json!({}));
+    member.expect("the member's report");
     // The password may be out of date, so the token must not change anything.
     let write = survivor.admin_as(Some(&token), "keys/put", &json!({ "key": blob("k") }));
     assert_eq!(

@@ -67,6 +67,7 @@ macro_rules! calls {
 calls! {
     admin::session::SessionRequest => session::session,
     admin::session::LoginRequest => session::login,
+    admin::session::LogoutRequest => session::logout,
     admin::session::NameRequest => session::name,
     admin::session::UsersRequest => session::users,
     admin::keys::ListRequest => keys::list,

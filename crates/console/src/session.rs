@@ -1,7 +1,8 @@
 //! The calls about the caller, and about users and roles.
 
+use quorate_admin::Done;
 use quorate_admin::session::{
-    Login, LoginRequest, Name, NameRequest, Session, SessionRequest, Users, UsersRequest,
+    Login, LoginRequest, LogoutRequest, Name, NameRequest, Session, SessionRequest, Users, UsersRequest,
 };
 
 use crate::{Context, Error};
@@ -26,6 +27,14 @@ pub(crate) async fn login(ctx: &Context, request: LoginRequest) -> Result<Login,
         .login_operator(&ctx.caller, user, &password)
         .await?;
     Ok(Login { token })
+}
+
+pub(crate) async fn logout(ctx: &Context, request: LogoutRequest) -> Result<Done, Error> {
+    if request.token.is_empty() {
+        return Err(Error::Invalid("the field token is required".into()));
+    }
+    ctx.handles().cluster.logout(&ctx.caller, &request.token).await?;
+    Ok(Done {})
 }
 
 pub(crate) async fn users(ctx: &Context, _: UsersRequest) -> Result<Users, Error> {

@@ -13,6 +13,7 @@ export type Empty = Record<string, never>;
 export interface Calls {
   session: [Empty, Session];
   login: [{ user: string; password: string }, { token: string }];
+  logout: [{ token: string }, Empty];
   users: [Empty, Users];
   "keys/list": [{ prefix: Base64; from: Base64 | null; limit: number }, Listing];
   "keys/search": [{ prefix: Base64; contains: Base64; from: Base64 | null; limit: number }, Listing];

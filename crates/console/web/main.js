@@ -36,18 +36,20 @@ const app = /** @type {HTMLElement} */ (document.getElementById("app"));
 /** Aborted when the console cannot continue. */
 const running = new AbortController();
 
-/** @param {ApiError} error */
-function lockOut(error) {
+/** @param {HTMLElement} content what remains of the console */
+function stop(content) {
   running.abort();
+  delete hooks.login;
   document.querySelectorAll("dialog").forEach((dialog) => dialog.close());
-  app.replaceChildren(splash(state("lock", "This link is not valid", error.message)));
+  app.replaceChildren(splash(content));
 }
 
 /** Waits until a member responds and the user has logged in. */
 async function connect() {
   app.replaceChildren(splash(loading()));
   await redeemLink();
-  hooks.lockOut = lockOut;
+  hooks.lockOut = (error) => stop(state("lock", "This link is not valid", error.message));
+  hooks.leave = () => stop(loading());
   joinTabs(session, logOutTab);
   while (!running.signal.aborted) {
     const loaded = await attempt(loadSession());

@@ -1,8 +1,9 @@
 //! What goes through the log: a [`Command`], and its answer, a [`Response`]. [`crate::codec`] has the bytes,
 //! `rules::apply` the rules.
 
+use bytes::Bytes;
 use quorate_base::{Index, Term};
-use quorate_proto::quoratepb::{HistoryBegin, auth_command};
+use quorate_proto::quoratepb::{HistoryBegin, Login, auth_command};
 
 use crate::types::{
     Alarm, AlarmAction, AlarmKind, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse,
@@ -68,7 +69,26 @@ pub(crate) const UNENCRYPTED: u64 = u64::MAX - 1;
 pub struct AuthChange(pub auth_command::Change);
 
 impl AuthChange {
-    /// Whether this is a login, which any user may try.
+    /// Creates the entry that revokes the token with this hash.
+    ///
+    /// It is a login without a user. Tokens are not in the store, so neither this version nor an earlier one, which
+    /// refuses that login, changes the store for it. It therefore needs no feature level.
+    pub fn logout(token_hash: Bytes) -> AuthChange {
+        AuthChange(auth_command::Change::Login(Login {
+            token_hash,
+            ..Login::default()
+        }))
+    }
+
+    /// The hash of the token, if this is a [logout](AuthChange::logout).
+    pub fn revoked_token(&self) -> Option<&Bytes> {
+        match &self.0 {
+            auth_command::Change::Login(login) if is_logout(login) => Some(&login.token_hash),
+            _ => None,
+        }
+    }
+
+    /// Whether this is a login or a logout, which any user may try.
     pub fn is_login(&self) -> bool {
         matches!(self.0, auth_command::Change::Login(_))
     }
@@ -95,9 +115,15 @@ impl AuthChange {
                 ("turned backup encryption off", "", "")
             }
             Change::HistoryBegin(_) => ("started a backup history", "", ""),
+            Change::Login(login) if is_logout(login) => ("logged out", "", ""),
             Change::Login(login) => ("logged in", &login.user, ""),
         }
     }
+}
+
+/// No user has an empty name.
+pub(crate) fn is_logout(login: &Login) -> bool {
+    login.user.is_empty()
 }
 
 /// What a leader knew about a lease when it saw it expire. The revocation is void if that no longer holds.

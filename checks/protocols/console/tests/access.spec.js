@@ -3,7 +3,20 @@
 import { PASSWORD } from "../support/cluster.js";
 import { button, dialog, expect, link, open, printedAddress, region, test } from "../support/fixtures.js";
 
-test("a wrong password is refused, the right one opens the deep link, and logging out forgets it", async ({
+/** Logs `root` out, and checks that a copy of the token stops working at every member. */
+async function logOutEverywhere(page, cluster) {
+  await expect(button(page, "Log out")).toBeVisible();
+  const headers = { Authorization: await page.evaluate(() => sessionStorage.getItem("quorate.token")) };
+  const status = async ({ url }) => (await fetch(`${url}/admin/v1/users`, { method: "POST", headers })).status;
+  const statuses = () => Promise.all(cluster.members.map(status));
+  expect(await statuses()).toEqual([200, 200, 200]);
+  await button(page, "Log out").click();
+  await expect(page.getByRole("heading", { name: "Log in" })).toBeVisible();
+  await expect(page.getByText("may still work")).toHaveCount(0);
+  await expect.poll(statuses).toEqual([401, 401, 401]);
+}
+
+test("a wrong password is refused, the right one opens the deep link, and logging out revokes it", async ({
   page,
   cluster,
 }) => {
@@ -17,8 +30,23 @@ test("a wrong password is refused, the right one opens the deep link, and loggin
   await page.keyboard.press("Enter");
   await expect(region(page, "Users")).toContainText("root (you)");
   await page.reload();
+  await logOutEverywhere(page, cluster);
+  expect(await page.evaluate(() => sessionStorage.length)).toBe(0);
+});
+
+test("logging out through quorate ui revokes the token too", async ({ page, cluster, processes }) => {
+  await page.goto(await printedAddress(processes.start("ui", `--endpoints=${cluster.members[0].url}`)));
+  await page.getByLabel("User").fill("root");
+  await page.getByLabel("Password").fill(PASSWORD);
+  await button(page, "Log in").click();
+  await logOutEverywhere(page, cluster);
+});
+
+test("a logout that the cluster has not confirmed is reported", async ({ page, cluster }) => {
+  await open(page, cluster.members[0], "users");
+  await page.route("**/v1/logout", (route) => route.abort());
   await button(page, "Log out").click();
-  await expect(page.getByRole("heading", { name: "Log in" })).toBeVisible();
+  await expect(page.getByText("a copy of your token may still work")).toBeVisible();
   expect(await page.evaluate(() => sessionStorage.length)).toBe(0);
 });
 

@@ -51,7 +51,8 @@ export class ApiError extends Error {
 
 /**
  * `login` resolves when there is a new token. `lockOut` is told that `quorate ui` has refused the session.
- * @type {{ login?: () => Promise<void>, lockOut?: (error: ApiError) => void }}
+ * `leave` stops the pages at a logout.
+ * @type {{ login?: () => Promise<void>, lockOut?: (error: ApiError) => void, leave?: () => void }}
  */
 export const hooks = {};
 

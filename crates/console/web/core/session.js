@@ -1,8 +1,11 @@
 // Who is using the console, and how they prove it: a password, or the one-time link of `quorate ui`.
 
-import { ApiError, attempt, call, Code, GATEWAY_SESSION, TOKEN } from "./api.js";
+import { ApiError, attempt, call, Code, GATEWAY_SESSION, hooks, TOKEN } from "./api.js";
 import { announceLogin, announceLogout, forgetToken, storeToken } from "./tabs.js";
 /** @import { Session } from "../api.js" */
+
+/** Carries the reason for a failed revocation across the reload. */
+const LOGOUT_PROBLEM = "quorate.logout-problem";
 
 /** @type {Session} */
 export const session = { member: "", version: "", auth_enabled: false, user: null, is_root: false, has_leader: true };
@@ -52,12 +55,28 @@ export function canLogOut() {
 /** Logs out all tabs. */
 export function logOut() {
   announceLogout();
-  logOutTab();
+  return logOutTab(null);
 }
 
-/** Forgets the token. Reloading also drops everything that the user has seen. */
-export function logOutTab() {
+/**
+ * Revokes and forgets the token. Reloading also drops everything that the user has seen.
+ * @param {string | null} revoked a token that another tab revokes
+ */
+export async function logOutTab(revoked) {
+  const token = sessionStorage.getItem(TOKEN);
+  // The call begins while it can still name its user for the audit log.
+  const revocation = token !== null && token !== revoked ? attempt(call("logout", { token })) : null;
   forgetToken();
+  hooks.leave?.();
+  const result = await revocation;
+  if (result instanceof ApiError) sessionStorage.setItem(LOGOUT_PROBLEM, result.message);
   history.replaceState(null, "", location.pathname);
   location.reload();
+}
+
+/** Why the last logout could not revoke its token. It is returned only once. */
+export function takeLogoutProblem() {
+  const problem = sessionStorage.getItem(LOGOUT_PROBLEM);
+  sessionStorage.removeItem(LOGOUT_PROBLEM);
+  return problem;
 }

@@ -2,7 +2,8 @@
 // and travels over a broadcast channel, so it is never in storage that outlives the tabs.
 
 import { TOKEN } from "./api.js";
-/** @typedef {{ kind: "ask" | "logout" } | { kind: "login", user: string, token: string, epoch: string }} Message */
+/** @typedef {{ kind: "login", user: string, token: string, epoch: string }} LoginMessage */
+/** @typedef {{ kind: "ask" } | { kind: "logout", token: string | null } | LoginMessage} Message */
 
 /** A proxy may serve several clusters from one origin, under different paths. */
 const PATH = new URL(".", location.href).pathname;
@@ -36,7 +37,7 @@ export function announceLogin(user) {
 
 export function announceLogout() {
   localStorage.setItem(EPOCH, String(Date.now()));
-  post({ kind: "logout" });
+  post({ kind: "logout", token: sessionStorage.getItem(TOKEN) });
 }
 
 /**
@@ -52,7 +53,7 @@ export const askForLogin = () => post({ kind: "ask" });
 
 /**
  * @param {{ user: string | null, auth_enabled: boolean }} session
- * @param {() => void} onLogout
+ * @param {(revoked: string | null) => void} onLogout gets the token that the other tab revokes
  */
 export function joinTabs(session, onLogout) {
   if (epochIn(sessionStorage) !== epochIn(localStorage)) forgetToken();
@@ -61,7 +62,7 @@ export function joinTabs(session, onLogout) {
   channel.onmessage = (/** @type {MessageEvent<Message>} */ { data }) => {
     tried.add(sessionStorage.getItem(TOKEN));
     if (data.kind === "ask") announceLogin(session.user);
-    if (data.kind === "logout") onLogout();
+    if (data.kind === "logout") onLogout(data.token);
     if (data.kind !== "login" || tried.has(data.token) || data.epoch !== epochIn(localStorage)) return;
     // An open page never changes its user.
     if (!session.auth_enabled || (session.user !== null && session.user !== data.user)) return;

@@ -4,7 +4,7 @@ import { ApiError, attempt, call, Code, TOKEN } from "../core/api.js";
 import { h, patch } from "../core/dom.js";
 import { sentence } from "../core/format.js";
 import { sleep } from "../core/poll.js";
-import { logIn, logOut, session } from "../core/session.js";
+import { logIn, logOut, session, takeLogoutProblem } from "../core/session.js";
 import { onSharedLogin } from "../core/tabs.js";
 import { openDialog } from "./dialog.js";
 import { button, field, notice, textInput } from "./widgets.js";
@@ -49,7 +49,10 @@ export function loginPage(onLogin) {
   document.title = "Log in · Quorate";
   queueMicrotask(() => user.focus());
   const description = h("p", "muted", "This cluster requires authentication.");
-  return h("form", { class: "login", onsubmit }, h("h1", null, "Log in"), description, fields, submitButton);
+  const problem = takeLogoutProblem();
+  const warning =
+    problem !== null && notice("warning", `You are logged out, but a copy of your token may still work. ${sentence(problem)}`);
+  return h("form", { class: "login", onsubmit }, h("h1", null, "Log in"), description, warning, fields, submitButton);
 }
 
 /** Resolves when the user has logged in again. */
@@ -57,7 +60,7 @@ export async function loginAgain() {
   const token = sessionStorage.getItem(TOKEN);
   // If authentication was enabled or disabled while the page was open, the pages on offer may change.
   const now = await attempt(call("session", {}));
-  if (!(now instanceof ApiError) && !now.auth_enabled) logOut();
+  if (!(now instanceof ApiError) && !now.auth_enabled) await logOut();
   // The user has just logged in again in another tab.
   if (sessionStorage.getItem(TOKEN) !== token) return;
   // A login without a leader gives a token only for diagnostics. Another one would be no better.

@@ -7,7 +7,7 @@ use quorate_proto::quoratepb::Login;
 use quorate_proto::quoratepb::auth_command::Change;
 
 use super::{Auth, AuthError, ROOT, User};
-use crate::command::{ENCRYPTED, UNENCRYPTED};
+use crate::command::{ENCRYPTED, UNENCRYPTED, is_logout};
 use crate::ranges::interval;
 
 impl Auth {
@@ -202,6 +202,9 @@ impl Auth {
 
     /// A login is valid only if no user or role has changed since the password was checked.
     fn check_login(&self, login: &Login) -> Result<(), AuthError> {
+        if is_logout(login) {
+            return Ok(());
+        }
         if !self.enabled {
             return Err(AuthError::NotEnabled);
         }

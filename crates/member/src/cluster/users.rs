@@ -168,6 +168,37 @@ impl Cluster {
         Ok(self.issue_token(caller, name, password, replicate).await?.value)
     }
 
+    /// Revokes a token on all members. Knowing the token is the permission to do so. Text that is no token needs no
+    /// revocation, so it succeeds too.
+    ///
+    /// # Errors
+    /// If the token is a JWT, or if the revocation cannot be replicated. In that case it still holds on this member.
+    pub async fn logout(&self, caller: &Caller, token: &str) -> Result<(), Error> {
+        self.gate.admit_local(caller).await?;
+        let auth = &self.gate.auth;
+        if auth.is_valid_jwt(token) {
+            return Err(Error::Refused {
+                code: Code::FailedPrecondition,
+                message: "a JWT cannot be revoked: it stays valid until it expires".to_owned(),
+            });
+        }
+        let Some((secret, index)) = tokens::split(token) else {
+            return Ok(());
+        };
+        let hash = tokens::hash(secret);
+        if !auth.tokens.revoke(&hash) {
+            // This member has restarted, or the token has expired here while a copy of it is in use elsewhere.
+            if !auth.tokens.pace_unknown_logout().await {
+                return Err(Error::NotExecuted(quorate::Reason::Busy));
+            }
+        } else if index == tokens::LOCAL_INDEX {
+            return Ok(());
+        }
+        self.member.check_level(USERS_LEVEL)?;
+        let logout = Command::Auth(AuthChange::logout(hash));
+        self.gate.propose_own(&logout).await.map(drop)
+    }
+
     async fn issue_token(
         &self,
         caller: &Caller,

@@ -119,6 +119,9 @@ impl Authentication {
     /// Notes an applied command that concerned users and roles.
     pub fn applied(&self, auth: &Auth, command: &Command, index: u64) {
         match command {
+            Command::Auth(change) if let Some(hash) = change.revoked_token() => {
+                self.tokens.revoke(hash);
+            }
             Command::Auth(AuthChange(Change::Login(login))) => self.tokens.add(auth, login, index),
             Command::Auth(AuthChange(Change::Disable(_))) => self.tokens.clear(),
             Command::Auth(AuthChange(Change::UserDelete(user))) => self.tokens.end(&user.name),
@@ -133,6 +136,8 @@ impl Authentication {
         if auth.revision() != self.state().revision() {
             self.tokens.clear();
         }
+        // A skipped logout leaves no trace at all.
+        self.tokens.end_replicated();
     }
 
     pub fn is_enabled(&self) -> bool {
@@ -180,6 +185,10 @@ impl Authentication {
         signer
             .map(|who| who.user)
             .or_else(|| self.tokens.user(token, &self.state()).ok())
+    }
+
+    pub(crate) fn is_valid_jwt(&self, token: &str) -> bool {
+        self.jwt.as_ref().is_some_and(|jwt| jwt.user(token).is_ok())
     }
 
     /// The user in a token of the form `USER:PASSWORD`, if this member has verified the password before.

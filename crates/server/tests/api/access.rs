@@ -9,7 +9,7 @@
 //! | requests, each with the permissions that it needs | `probes` |
 //! | sending a request and judging its response | `wire`, `checker` |
 //! | tokens and passwords, valid and revoked | `logins` |
-//! | logins without a leader | `leaderless` |
+//! | logins without a leader; logging out | `leaderless`, `logout` |
 //! | watchers that outlive a change | `watchers` |
 //! | three members that restart, lag and repair themselves | `cluster`, `network` |
 //! | the tests for etcd, Consul and the admin API | `campaign` |
@@ -24,6 +24,7 @@ mod cluster;
 mod data;
 mod leaderless;
 mod logins;
+mod logout;
 mod model;
 mod network;
 mod probes;

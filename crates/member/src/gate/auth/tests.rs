@@ -125,14 +125,18 @@ async fn options_apply_unless_they_are_out_of_range() {
 fn tokens_end_with_their_user_or_with_a_snapshot_that_skips_changes() {
     let auth = enabled(&AuthOptions::default());
     let valid = || ["root.1", "ann.1"].map(|token| is_valid(&auth, token));
-    auth.replaced(&auth.state());
     assert_eq!(valid(), [true, true]);
     // The state keeps the user, as if it had been added again with the same hash.
     let delete = Change::UserDelete(pb::AuthUserDeleteRequest { name: "ann".into() });
     auth.applied(&auth.state(), &Command::Auth(AuthChange(delete)), 9);
     assert_eq!(valid(), [true, false]);
-    auth.replaced(&Auth::default());
+    // The snapshot may have skipped a logout. A token that was issued here ends only if the users have changed.
+    log_in(&auth, "ann", tokens::LOCAL_INDEX);
+    auth.replaced(&auth.state());
     assert_eq!(valid(), [false, false]);
+    assert!(is_valid(&auth, "ann.0"));
+    auth.replaced(&Auth::default());
+    assert!(!is_valid(&auth, "ann.0"));
 }
 
 #[test]

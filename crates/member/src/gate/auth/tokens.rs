@@ -1,9 +1,9 @@
 //! The tokens of users who have logged in. A login goes through the log, so every member knows the token. As
 //! in etcd, each member counts the token's lifetime for itself, and begins again when the token is used
-//! there.
+//! there. A logout goes through the log too.
 //!
-//! A member that restarts or installs a snapshot may not know a token any more; the client logs in again
-//! then.
+//! A member that restarts may not know a token any more, and one that installs a snapshot forgets them; the client
+//! logs in again then.
 //!
 //! A token is `secret.index`: random letters, and the index of the login's entry. The log and the members
 //! have only the secret's hash.
@@ -24,6 +24,9 @@ const MAX_LIVE: usize = 100_000;
 /// The index in a token that one member has issued without the log. No entry has it.
 pub(crate) const LOCAL_INDEX: u64 = 0;
 
+/// The pause between two logouts of tokens that this member does not know.
+const UNKNOWN_LOGOUT_PAUSE: Duration = Duration::from_millis(500);
+
 /// Random letters in a token. They have 114 bits.
 const SECRET: usize = 20;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
@@ -32,6 +35,7 @@ const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXY
 pub(crate) struct Tokens {
     ttl: Duration,
     live: Mutex<Live>,
+    unknown_logouts: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug, Default)]
@@ -67,8 +71,11 @@ impl Live {
 
 impl Tokens {
     pub fn new(ttl: Duration) -> Tokens {
-        let live = Mutex::default();
-        Tokens { ttl, live }
+        Tokens {
+            ttl,
+            live: Mutex::default(),
+            unknown_logouts: tokio::sync::Mutex::default(),
+        }
     }
 
     fn live(&self) -> MutexGuard<'_, Live> {
@@ -99,6 +106,27 @@ impl Tokens {
     /// Ends the tokens of a user.
     pub fn end(&self, user: &str) {
         self.live().tokens.retain(|_, token| token.user != user);
+    }
+
+    /// Ends the token whose secret has this hash. Returns whether this member knew it.
+    pub fn revoke(&self, hash: &[u8]) -> bool {
+        self.live().tokens.remove(hash).is_some()
+    }
+
+    /// Waits for a turn to replicate the logout of an unknown token. Anybody can ask for that, and would otherwise fill
+    /// the log. Returns false if too many others are waiting.
+    pub async fn pace_unknown_logout(&self) -> bool {
+        let Ok(_turn) = tokio::time::timeout(10 * UNKNOWN_LOGOUT_PAUSE, self.unknown_logouts.lock()).await
+        else {
+            return false;
+        };
+        tokio::time::sleep(UNKNOWN_LOGOUT_PAUSE).await;
+        true
+    }
+
+    /// Ends the tokens that have come through the log.
+    pub fn end_replicated(&self) {
+        self.live().tokens.retain(|_, token| token.index == LOCAL_INDEX);
     }
 
     pub fn clear(&self) {
@@ -173,6 +201,14 @@ mod tests {
         })));
         kv.apply(LogId::new(1, 1), &add.encode()).expect("a new user");
         kv.auth().clone()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_flood_of_unknown_logouts_is_refused_instead_of_queued() {
+        let (tokens, began) = (Tokens::new(Duration::from_secs(60)), Instant::now());
+        let turns = futures_util::future::join_all((0..1000).map(|_| tokens.pace_unknown_logout())).await;
+        assert!(turns[0] && !turns[999]);
+        assert!(began.elapsed() <= 12 * UNKNOWN_LOGOUT_PAUSE);
     }
 
     #[test]

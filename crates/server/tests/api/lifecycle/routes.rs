@@ -67,7 +67,8 @@ impl Route {
             self.path,
             String::from_utf8_lossy(&self.body)
         );
-        LOCAL.iter().any(|part| request.contains(part))
+        // Consul's token is a password, which a member accepts for the first time only with a leader.
+        self.protocol != Protocol::Consul && LOCAL.iter().any(|part| request.contains(part))
     }
 }
 
@@ -249,9 +250,10 @@ fn grpc_extras() -> Vec<Route> {
 }
 
 #[rustfmt::skip]
-const ADMIN: [(&str, Access, &str); 40] = [
+const ADMIN: [(&str, Access, &str); 41] = [
     ("session", Anybody, NONE),
     ("login", Anybody, r#"{"user":"ann","password":"ann's password"}"#),
+    ("logout", Anybody, r#"{"token":"none"}"#),
     ("users", Restricted, NONE),
     ("keys/list", AnyUser, NONE),
     ("keys/search", AnyUser, r#"{"contains":"c2VjcmV0"}"#),
