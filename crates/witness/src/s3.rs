@@ -223,12 +223,8 @@ mod tests {
 
     #[tokio::test]
     async fn settings_that_released_versions_ignore_have_no_effect() {
-        for variable in [
-            ("AWS_PROXY_URL", "ftp://127.0.0.1:1"),
-            ("AWS_USE_DUALSTACK_ENDPOINT", "neither true nor false"),
-        ] {
-            assert!(head_of_request(&[variable]).await.starts_with("GET /bucket/a "));
-        }
+        let variable = ("AWS_USE_DUALSTACK_ENDPOINT", "neither true nor false");
+        assert!(head_of_request(&[variable]).await.starts_with("GET /bucket/a "));
     }
 
     #[test]
@@ -247,6 +243,7 @@ mod tests {
             ("AWS_CA_BUNDLE", "/nonexistent/bundle.pem"),
             ("AWS_CA_BUNDLE", "Cargo.toml"),
             ("AWS_TIMEOUT", "soon"),
+            ("AWS_PROXY_URL", "ftp://127.0.0.1:1"),
         ] {
             let error = client(endpoint, &[(name, value)]).expect_err(name).to_string();
             assert!(error.contains(name) && !error.contains("secret"), "{error}");

@@ -142,21 +142,13 @@ impl Connector {
     }
 }
 
-/// Released versions connect directly if the scheme is not supported, so that must not prevent a start.
+/// The client accepts a proxy with any scheme, and then bypasses one that it does not support.
 fn parse_proxy(text: &str) -> Option<reqwest::Proxy> {
     const SCHEMES: [&str; 6] = ["http", "https", "socks4", "socks4a", "socks5", "socks5h"];
-    let proxy = reqwest::Proxy::all(text).ok()?;
     match reqwest::Url::parse(text) {
         // `HOST:PORT` means HTTP, but parses as a URL without a host.
-        Ok(url) if url.has_host() && !SCHEMES.contains(&url.scheme()) => {
-            tracing::warn!(
-                scheme = url.scheme(),
-                "connecting directly: the scheme of AWS_PROXY_URL is not supported"
-            );
-            // Without any proxy, the client would use the one in `HTTPS_PROXY`.
-            Some(reqwest::Proxy::custom(|_| None::<reqwest::Url>))
-        }
-        _ => Some(proxy),
+        Ok(url) if url.has_host() && !SCHEMES.contains(&url.scheme()) => None,
+        _ => reqwest::Proxy::all(text).ok(),
     }
 }
 
