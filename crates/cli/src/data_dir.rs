@@ -31,7 +31,7 @@ pub use default::{Elsewhere, find_elsewhere};
 pub use foreign::{check_volume, has_remains, is_volume_checked};
 pub use guard::{guard_against_etcd, try_guard_against_etcd};
 pub use layout::Layout;
-pub use owner::reconcile;
+pub use owner::{has_had_peers, reconcile};
 pub use permissions::restrict_permissions;
 
 /// Why a data directory cannot be used.
@@ -119,6 +119,13 @@ pub enum DataDirError {
         data: PathBuf,
         meant: PathBuf,
     },
+    #[error(
+        "--initial-cluster lists other members, but the data directory belongs to a cluster that has only ever had \
+         this member. To form one cluster, start all members with empty data directories, or restore each with \
+         --name and --initial-cluster. To keep this data, start only this member with \
+         --initial-cluster-state=existing, and add the others with `quorate member add`"
+    )]
+    Alone,
     #[error("cannot read the membership to check the new --name: {0}")]
     Membership(RecoverError),
     #[error("cannot create a cluster in {}: it already contains member data; move it aside or choose another --data-dir", .0.display())]

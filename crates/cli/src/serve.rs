@@ -368,13 +368,9 @@ impl Process<'_> {
     }
 }
 
-/// A host that once ran with the defaults has bootstrapped a cluster of its own, and later flags do not change that.
+/// After an import or a restore of one member, the flags may already list those that are yet to be added.
 fn warn_if_alone(settings: &Settings, membership: &Membership) {
-    let has_had_peers = membership.voters.len() != 1
-        || !(membership.outgoing.is_empty()
-            && membership.learners.is_empty()
-            && membership.removed.is_empty());
-    if settings.members.len() > 1 && !settings.joins && !has_had_peers {
+    if settings.members.len() > 1 && !settings.joins && !data_dir::has_had_peers(membership) {
         tracing::warn!(
             "--initial-cluster lists other members, but is ignored: the data directory belongs to a cluster that has \
              only ever had this member, so it runs alone. To form one cluster, start all members with empty data \

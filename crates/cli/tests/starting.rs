@@ -408,3 +408,17 @@ async fn the_service_manager_is_notified_when_a_member_serves_and_when_it_ends()
         cluster.servers[at].start();
     }
 }
+
+/// Otherwise three hosts that once ran with the defaults would serve three different stores.
+#[tokio::test]
+async fn a_cluster_of_one_does_not_start_under_the_flags_of_a_larger_one() {
+    let mut former = single("alone-before", &[]).await;
+    former.kill();
+    let mut cluster = common::Cluster::new("alone-after", 3, &[]);
+    let server = &mut cluster.servers[0];
+    server.add_flag(&format!("--data-dir={}", former.data_dir.display()));
+    let remedy = "--initial-cluster-state=existing";
+    common::refuses(server.flags(), 1, &["only ever had this member", remedy]).await;
+    server.add_flag(remedy);
+    server.start_and_serve().await;
+}

@@ -1,12 +1,12 @@
-//! Reconciles `--name` and `--initial-cluster-token` with what the data directory has recorded.
+//! Reconciles `--name`, `--initial-cluster` and its token with what the data directory has recorded.
 //!
 //! etcd ignores the token of a member that has data and takes any name, and its restore guides rely on both.
 //! Whatever is not reconciled here is refused when the node starts.
 
 use std::path::Path;
 
-use quorate::Owner;
 use quorate::recover::RecoverError;
+use quorate::{Membership, Owner};
 
 use super::DataDirError;
 use crate::flags::{Program, Values};
@@ -37,6 +37,7 @@ pub fn reconcile(
         }
         settings.token.clone_from(token);
     }
+    check_not_alone(node_dir, owner, values, settings)?;
     if owner.name == settings.name {
         return Ok(());
     }
@@ -57,13 +58,42 @@ pub fn reconcile(
     }
     quorate::rename_owner(node_dir, &settings.name)?;
     tracing::warn!(from = owner.name, to = settings.name, "renamed this member");
-    if !is_alone && owner.name == UNNAMED {
-        tracing::warn!(
-            "using the membership in the data directory and ignoring --initial-cluster: a snapshot \
-             restored without --name and --initial-cluster forms a single-member cluster"
-        );
-    }
     Ok(())
+}
+
+/// A host that once ran with the defaults, or restored a snapshot with them, has a cluster of its own. If each host
+/// served that under the flags of a common cluster, their clients would write to different stores.
+fn check_not_alone(
+    node_dir: &Path,
+    owner: &Owner,
+    values: &Values,
+    settings: &Settings,
+) -> Result<(), DataDirError> {
+    // An equal ID shows that the directory was made for this peer URL, as by an import that others are to join.
+    if settings.members.len() == 1
+        || settings.joins
+        || owner.id == settings.id
+        || values.is_true("force-new-cluster")
+    {
+        return Ok(());
+    }
+    // A member that has met a peer need not read its log twice.
+    if node_dir.join("peers").exists() {
+        return Ok(());
+    }
+    match quorate_server::recover::inspect(node_dir) {
+        Ok((remains, _)) if !has_had_peers(&remains.membership) => Err(DataDirError::Alone),
+        // The start reports or repairs a directory that cannot be read.
+        _ => Ok(()),
+    }
+}
+
+/// Whether the cluster has or had more than one member.
+pub fn has_had_peers(membership: &Membership) -> bool {
+    membership.voters.len() != 1
+        || !(membership.outgoing.is_empty()
+            && membership.learners.is_empty()
+            && membership.removed.is_empty())
 }
 
 /// Whether the stored membership rules out that this is the volume of another member, mounted by mistake.
