@@ -15,8 +15,8 @@ from checks.protocols.etcd.backups import Client, wait_for
 from checks.support.harness import Cluster, Member, Place, b64
 from checks.support.harness.commands import execute, output
 
-# The first line of the record, for each release that has a witness.
-RELEASED_HEADERS = {"0.3.0": "quorate witness 1", "0.4.0": "quorate witness 2"}
+# The first lines of the records that each release writes. Format 2 begins when a record first names a committed entry.
+RELEASED_HEADERS = {"0.3.0": {"quorate witness 1"}, "0.4.0": {"quorate witness 1", "quorate witness 2"}}
 RELEASED_LEVELS = {"0.3.0": 6, "0.4.0": 7}
 CURRENT_HEADER = "quorate witness 2"
 RECORD = "record"
@@ -134,7 +134,7 @@ def check(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
                 member.judge.explain("outdated")
             pair = Pair(cluster, store, RELEASED_LEVELS[version])
             upgrade_twice(pair, released, current, [f"--from={home}/archive", key_file])
-            if (headers := set(pair.headers())) != {RELEASED_HEADERS[version]}:
+            if (headers := set(pair.headers())) != RELEASED_HEADERS[version]:
                 pair.problems.append(f"before the finalization, the record began with {sorted(headers)}")
             finalize(cluster, current)
             pair.expect_state("finalized", "after the finalization")
