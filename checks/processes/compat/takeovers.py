@@ -17,7 +17,6 @@ from checks.support.harness.commands import execute, output
 
 # The first lines of the records that each release writes. Format 2 begins when a record first names a committed entry.
 RELEASED_HEADERS = {"0.3.0": {"quorate witness 1"}, "0.4.0": {"quorate witness 1", "quorate witness 2"}}
-RELEASED_LEVELS = {"0.3.0": 6, "0.4.0": 7}
 CURRENT_HEADER = "quorate witness 2"
 RECORD = "record"
 MEMBERS = N1, N2 = range(2)
@@ -26,8 +25,8 @@ MEMBERS = N1, N2 = range(2)
 class Pair:
     """Two members, and the server that has their witness's record."""
 
-    def __init__(self, cluster: Cluster, store: Member, released_level: int) -> None:
-        self.cluster, self.store, self.released_level = cluster, store, released_level
+    def __init__(self, cluster: Cluster, store: Member) -> None:
+        self.cluster, self.store = cluster, store
         self.clients = [Client(cluster, member, user=None) for member in MEMBERS]
         self.writes: dict[str, tuple[str, str]] = {}
         self.revision = self.takeovers = 0
@@ -86,11 +85,7 @@ class Pair:
         for leader in MEMBERS:
             move_leader(self.clients, leader)
             self.write(N1, when)
-            status = json.loads(output(*self.command(N1, "upgrade", "status", "-o", "json")))
-            found = status["state"]
-            # An upgrade that adds no feature level has nothing to finalize.
-            if status["supported_level"] == self.released_level:
-                state = "finalized"
+            found = json.loads(output(*self.command(N1, "upgrade", "status", "-o", "json")))["state"]
             if found != state:
                 self.problems.append(f"{when} and n{leader + 1} as the leader, the upgrade is {found} instead of {state}")
 
@@ -132,7 +127,7 @@ def check(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
         with Cluster("quorate", server, flags=[f"--backup-to={home}/archive", key_file], size=len(MEMBERS)) as cluster:
             for member in cluster.members:
                 member.judge.explain("outdated")
-            pair = Pair(cluster, store, RELEASED_LEVELS[version])
+            pair = Pair(cluster, store)
             upgrade_twice(pair, released, current, [f"--from={home}/archive", key_file])
             if (headers := set(pair.headers())) != RELEASED_HEADERS[version]:
                 pair.problems.append(f"before the finalization, the record began with {sorted(headers)}")

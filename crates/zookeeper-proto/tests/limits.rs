@@ -377,3 +377,37 @@ fn a_session_whose_watches_never_fit_is_not_renewed_by_its_reconnects() {
     member.now += 60_000;
     assert_eq!(member.handshake(session).1.len(), 1);
 }
+
+#[test]
+fn an_anonymous_write_from_a_member_that_lags_behind_auth_enable_is_void() {
+    use quorate_proto::etcdserverpb as pb;
+    use quorate_proto::quoratepb::auth_command::Change;
+
+    let level = quorate_kv::zookeeper::ANONYMOUS_WRITE_LEVEL;
+    for (required, level, is_applied) in [
+        (Required::WithAuthentication, level, false),
+        (Required::Never, level, true),
+        (Required::WithAuthentication, level - 1, true),
+    ] {
+        let mut member = Member::new(|config| config.credentials.are_required = required);
+        member.sessions.set_feature_level(level);
+        let id = member.connect();
+        member.create(id, "/before", b"");
+        let (name, user, role) = ("root".into(), "root".into(), "root".into());
+        for change in [
+            Change::UserAdd(pb::AuthUserAddRequest {
+                name,
+                ..Default::default()
+            }),
+            Change::UserGrantRole(pb::AuthUserGrantRoleRequest { user, role }),
+            Change::Enable(pb::AuthEnableRequest {}),
+        ] {
+            let command = quorate_kv::Command::Auth(quorate_kv::AuthChange(change)).encode();
+            let at = LogId::new(1, member.kv.applied().index.next().get());
+            member.kv.apply(at, &command).unwrap();
+        }
+        member.create(id, "/after", b"");
+        let exists = |path: &[u8]| member.kv.tree().node(path).unwrap().is_some();
+        assert_eq!((exists(b"/before"), exists(b"/after")), (true, is_applied));
+    }
+}

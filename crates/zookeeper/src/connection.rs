@@ -259,6 +259,9 @@ impl<'a> Connection<'a> {
 
             let mut state = shared.lock();
             let now = shared.now();
+            state
+                .sessions
+                .set_feature_level(self.frontend.handle.feature_level());
             frames
                 .into_iter()
                 .for_each(|frame| state.sessions.receive(id, frame, now));

@@ -22,7 +22,9 @@ pub fn describe(entry: &Bytes) -> Result<String, DecodeError> {
             writer.session,
             format!("void the writes before epoch {}", writer.epoch),
         ),
-        Command::Write(batch) => (batch.writer.session, describe_requests(&batch.requests)),
+        Command::Write(batch) | Command::AnonymousWrite(batch) => {
+            (batch.writer.session, describe_requests(&batch.requests))
+        }
         Command::Close(writer) => (writer.session, "close".to_owned()),
         Command::Sweep { paths, .. } => {
             let nodes = counted(paths.len(), "container or TTL node", "containers or TTL nodes");

@@ -42,7 +42,8 @@ impl Kv {
         match command {
             Command::Attach(attach) => lease_response = self.attach_session(at, &attach)?,
             Command::Fence(writer) => self.fence(writer)?,
-            Command::Write(batch) => {
+            Command::AnonymousWrite(_) if self.auth().is_enabled() => {}
+            Command::Write(batch) | Command::AnonymousWrite(batch) => {
                 self.cache_writer(lease_id(batch.writer.session))?;
                 self.apply_batch(&batch, entry.len(), until)?;
             }

@@ -11,6 +11,7 @@ const FENCE: u8 = 2;
 const WRITE: u8 = 3;
 const CLOSE: u8 = 4;
 const SWEEP: u8 = 5;
+const ANONYMOUS_WRITE: u8 = 6;
 
 impl Command {
     /// Whether a log entry holds such a command, and not one of etcd's.
@@ -43,12 +44,8 @@ impl Command {
                 out.put_slice(&attach.password_hash);
             }
             Command::Fence(writer) => put_writer(out, FENCE, writer),
-            Command::Write(batch) => {
-                put_writer(out, WRITE, &batch.writer);
-                put_int(out, batch.time);
-                put_list(out, &batch.identities, Id::encode);
-                put_list(out, &batch.requests, |ops, out| put_list(out, ops, put_op));
-            }
+            Command::Write(batch) => put_batch(out, WRITE, batch),
+            Command::AnonymousWrite(batch) => put_batch(out, ANONYMOUS_WRITE, batch),
             Command::Close(writer) => put_writer(out, CLOSE, writer),
             Command::Sweep { time, paths } => {
                 out.put_u8(SWEEP);
@@ -70,12 +67,8 @@ impl Command {
         let command = match input.byte("kind")? {
             ATTACH => Command::Attach(attach(input)?),
             FENCE => Command::Fence(writer(input)?),
-            WRITE => Command::Write(Batch {
-                writer: writer(input)?,
-                time: input.int("time")?,
-                identities: input.list(Id::decode)?,
-                requests: input.list(|input| input.list(op))?,
-            }),
+            WRITE => Command::Write(batch(input)?),
+            ANONYMOUS_WRITE => Command::AnonymousWrite(batch(input)?),
             CLOSE => Command::Close(writer(input)?),
             SWEEP => Command::Sweep {
                 time: input.int("time")?,
@@ -119,6 +112,22 @@ fn writer(input: &mut Reader) -> Result<Writer, DecodeError> {
         session: input.int("session ID")?,
         connection: input.varint("connection")?,
         epoch: input.varint("epoch")?,
+    })
+}
+
+fn put_batch(out: &mut Vec<u8>, kind: u8, batch: &Batch) {
+    put_writer(out, kind, &batch.writer);
+    put_int(out, batch.time);
+    put_list(out, &batch.identities, Id::encode);
+    put_list(out, &batch.requests, |ops, out| put_list(out, ops, put_op));
+}
+
+fn batch(input: &mut Reader) -> Result<Batch, DecodeError> {
+    Ok(Batch {
+        writer: writer(input)?,
+        time: input.int("time")?,
+        identities: input.list(Id::decode)?,
+        requests: input.list(|input| input.list(op))?,
     })
 }
 

@@ -25,6 +25,8 @@ pub enum Command {
         /// The candidates.
         paths: Vec<Bytes>,
     },
+    /// Like `Write`, but void if authentication is enabled. Its proposer may not have applied `auth enable` yet.
+    AnonymousWrite(Batch),
 }
 
 /// A connection's request for a session.

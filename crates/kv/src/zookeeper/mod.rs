@@ -43,3 +43,6 @@ pub use crate::reserved::Limit;
 
 /// The feature level from which all members apply these commands.
 pub const FEATURE_LEVEL: u32 = 4;
+
+/// The feature level from which all members apply [`Command::AnonymousWrite`].
+pub const ANONYMOUS_WRITE_LEVEL: u32 = 8;

@@ -45,6 +45,12 @@ fn every_command() -> Vec<Command> {
             time: 5,
             paths: vec![text("/a")],
         },
+        Command::AnonymousWrite(Batch {
+            writer: WRITER,
+            time: 1000,
+            identities: Vec::new(),
+            requests: vec![vec![delete("/a")]],
+        }),
     ]
 }
 

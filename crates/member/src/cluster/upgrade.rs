@@ -10,7 +10,7 @@ use super::changes;
 use crate::{Caller, Cluster, Code, Error, Root};
 
 /// The feature level of this version's formats and commands.
-const FINALIZED_LEVEL: u32 = 7;
+const FINALIZED_LEVEL: u32 = 8;
 
 impl Cluster {
     /// Whether this member knows that the upgrade to this version is finalized. That is false again after the next

@@ -33,8 +33,9 @@ pub const PROTOCOL: u32 = 2;
 
 /// The feature level of this program. Level 2 brought membership changes, level 3 users and roles, level 4
 /// ZooKeeper's sessions and nodes, level 5 the formats and commands of version 0.2.0, level 6 those of 0.3.0, such as
-/// [histories](crate::history), and level 7 format 2 of the witness's record and snapshots by pages.
-pub const FEATURE_LEVEL: u32 = 7;
+/// [histories](crate::history), level 7 format 2 of the witness's record and snapshots by pages, and level 8
+/// anonymous ZooKeeper writes that are checked when they are applied.
+pub const FEATURE_LEVEL: u32 = 8;
 
 /// The highest feature level that a cluster reaches without finalizing its upgrade.
 pub const AUTOMATIC_LEVEL: u32 = 4;

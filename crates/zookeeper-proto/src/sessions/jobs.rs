@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering::SeqCst;
 
 use bytes::Bytes;
-use quorate_kv::zookeeper::{Batch, Command, ErrorCode, Writer};
+use quorate_kv::zookeeper::{ANONYMOUS_WRITE_LEVEL, Batch, Command, ErrorCode, Writer};
 
 use super::local::needs_identity;
 use super::{Ending, Sessions};
@@ -44,10 +44,17 @@ pub enum Outcome {
 }
 
 impl Sessions {
+    /// Sets the cluster's feature level, which determines the commands that may be proposed.
+    pub fn set_feature_level(&mut self, level: u32) {
+        self.feature_level = level;
+    }
+
     /// Answers the requests that need no job, and returns the next job. `time` is the wall clock in milliseconds
     /// since the Unix epoch. Call this after every other event of the connection.
     pub fn next_job(&mut self, id: ConnectionId, now: u64, time: i64) -> Option<Job> {
         let requires_identity = self.requires_identity();
+        let checks_anonymous =
+            self.feature_level >= ANONYMOUS_WRITE_LEVEL && self.config.credentials.are_required.applies(true);
         loop {
             let connection = self.connections.get_mut(&id).filter(|found| !found.is_busy)?;
             let job = match &connection.phase {
@@ -73,11 +80,14 @@ impl Sessions {
                     return None;
                 }
                 Phase::Serving => match connection.requests.front()?.request.body {
-                    Body::Write(..) => propose(&Command::Write(batch(
-                        connection,
-                        self.config.max_batch_bytes,
-                        time,
-                    ))),
+                    Body::Write(..) => {
+                        let batch = batch(connection, self.config.max_batch_bytes, time);
+                        if checks_anonymous && !connection.identities.has_verified() {
+                            propose(&Command::AnonymousWrite(batch))
+                        } else {
+                            propose(&Command::Write(batch))
+                        }
+                    }
                     Body::Read(_) => Job::Read(reads(connection)),
                     Body::Sync(_) => Job::Sync,
                     Body::Close => {

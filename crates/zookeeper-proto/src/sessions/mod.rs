@@ -91,6 +91,7 @@ pub struct Sessions {
     config: Config,
     /// The cluster's state at the last applied entry.
     is_auth_enabled: bool,
+    feature_level: u32,
     connections: BTreeMap<ConnectionId, Connection>,
     /// The connections that are serving, by session.
     attached: BTreeMap<i64, ConnectionId>,

@@ -43,7 +43,7 @@ impl ZooKeeper {
     /// Records the writes in an encoded [`Command`] that was applied. `results` has the [`Effect::Written`] of each
     /// request. It may be empty if none of them has failed or deleted a node.
     pub fn record_tree_results(&self, client: TreeClient, command: &Bytes, results: &[Effect]) {
-        let Ok(Command::Write(batch)) = Command::decode(command) else {
+        let Ok(Command::Write(batch) | Command::AnonymousWrite(batch)) = Command::decode(command) else {
             return;
         };
         for (at, ops) in batch.requests.iter().enumerate() {
