@@ -416,8 +416,12 @@ async fn save(server: &Server, archive: &Path) {
 
 #[tokio::test]
 async fn a_vanished_archive_is_an_error_until_it_returns_or_is_given_up() {
-    // The location is a directory on the share, or the mount point itself.
-    for (location, restarts) in [("share/quorate", true), ("share", true), ("share/quorate", false)] {
+    // The location is a directory on the share, or the mount point itself. That may hide a timeline on the local disk.
+    for (location, restarts, hidden) in [
+        ("share/quorate", true, &[][..]),
+        ("share", true, &["00000000000000aa"]),
+        ("share/quorate", false, &[]),
+    ] {
         let dir = fresh_dir("backup-vanished");
         let [share, unmounted, archive] = ["share", "unmounted", location].map(|name| dir.0.join(name));
         fs::create_dir_all(&archive).unwrap();
@@ -433,15 +437,21 @@ async fn a_vanished_archive_is_an_error_until_it_returns_or_is_given_up() {
             }
             fs::rename(&share, &unmounted).unwrap();
             fs::create_dir(&share).unwrap();
+            for timeline in hidden {
+                fs::create_dir(share.join(timeline)).unwrap();
+            }
             if restarts {
                 server.start_and_serve().await;
             }
             quorate_until_ok(&["put", "k", "unsaved", "--endpoints", &server.url()]).await;
             wait_for_finding(server, "warning", "has vanished").await;
-            assert_eq!(folders(&share), [""; 0]);
+            assert_eq!(folders(&share), hidden);
         };
 
         unmount(&mut server).await;
+        for timeline in hidden {
+            fs::remove_dir(share.join(timeline)).unwrap();
+        }
         fs::rename(&unmounted, &share).unwrap();
         save(&server, &archive).await;
         assert_eq!(folders(&archive), timelines);
@@ -483,4 +493,29 @@ async fn a_follower_remembers_the_archive_but_another_location_is_new() {
     cluster.servers.iter_mut().for_each(Server::kill);
     start(&mut cluster, &other);
     save(&cluster.servers[0], &other).await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_never_seen_the_leaders_archive_begins_no_other_in_its_place() {
+    let mut cluster = Cluster::new("backup-never-mounted", 3, &[]);
+    let [archive, unmounted] = ["archive", "unmounted"].map(|name| cluster.dir.path().join(name));
+    for server in &mut cluster.servers {
+        server.add_flag(&format!("--backup-to={}", archive.display()));
+        server.explain("damaged-backup");
+    }
+    let (running, late) = cluster.servers.split_at_mut(2);
+    running.iter_mut().for_each(Server::start);
+    save(&running[0], &archive).await;
+    fs::rename(&archive, &unmounted).unwrap();
+    fs::create_dir(&archive).unwrap();
+
+    let late = &mut late[0];
+    late.start_and_serve().await;
+    wait_for("the record", async || {
+        late.data_dir.join("backup-location").exists().then_some(())
+    })
+    .await;
+    quorate_until_ok(&["move-leader", "n3", "--endpoints", &late.url()]).await;
+    wait_for_finding(late, "warning", "has vanished").await;
+    assert_eq!(folders(&archive), [""; 0]);
 }

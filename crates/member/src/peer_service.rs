@@ -52,6 +52,10 @@ pub(crate) async fn serve(handles: Arc<Handles>, mut requests: mpsc::Receiver<Pe
                         .map(|archiver| archiver.key_id());
                     encode_response(Ok(Bytes::from(key.unwrap_or_default())))
                 }
+                Request::BackupLocation => {
+                    let location = handles.options.archiver.as_ref().map(|it| it.location());
+                    encode_response(Ok(Bytes::from(location.unwrap_or_default())))
+                }
                 Request::ReadLog { first, last } => {
                     encode_response(peer_log::answer(&handles, first, last).await)
                 }

@@ -14,7 +14,6 @@ use quorate_replica::{Archiver, Replica, Unchecked};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::key_record::KeyRecord;
 use super::member::{Failures, Leader, PAUSE};
 use super::objects::{Archive, ArchiveError, LocationRecord, Objects, Place};
 use super::peer_keys::PeerKeys;
@@ -49,7 +48,7 @@ pub struct Backup {
 impl Backup {
     /// A backup that has not started yet.
     pub fn new(options: BackupOptions) -> Backup {
-        let state = Arc::new(BackupState::new(KeyRecord::new(&options.place)));
+        let state = Arc::new(BackupState::new(&options.place));
         Backup { options, state }
     }
 
@@ -210,6 +209,12 @@ impl Keeper {
             let timeline = position.map(|it| it.timeline());
             if checked.is_none_or(|(last, at)| last != timeline || at.elapsed() >= DESTINATION_CHECK) {
                 let check = async {
+                    // Without the share, the check below fails. This member must then begin no backup when it leads.
+                    if let Some((timeline, leader)) = timeline.zip(self.handle.leader())
+                        && let Some(location) = self.handle.archive_location_at(leader).await
+                    {
+                        self.record.save_leaders(&location, timeline).map_err(Error::io)?;
+                    }
                     let archive = match &mut archive {
                         Some(archive) => archive,
                         none => none.insert(self.open().await.map_err(Error::io)?),
@@ -217,7 +222,7 @@ impl Keeper {
                     if let Some(position) = position {
                         let abandoned = check_destination(&Objects(archive), position).await?;
                         self.state.set_abandoned(abandoned);
-                        self.record.save().map_err(Error::io)?;
+                        self.record.save(position.timeline()).map_err(Error::io)?;
                     }
                     Ok(())
                 };

@@ -156,7 +156,7 @@ impl Member for Leader<'_> {
         match report {
             Report::Position(position) => {
                 self.state.set_position(position);
-                if let Err(error) = self.record.save() {
+                if let Err(error) = self.record.save(position.timeline()) {
                     self.failures.add(self.state, &error);
                 }
             }

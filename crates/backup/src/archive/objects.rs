@@ -50,7 +50,7 @@ pub enum ArchiveError {
     /// What was asked for is not there.
     #[error("{0}")]
     Absent(String),
-    /// The location has no timeline, although this member has seen the cluster's there.
+    /// The location lacks the timeline that the cluster has been writing there.
     #[error(
         "the archive at {location} has vanished. If it is on a share, mount that. To begin a new backup, use \
          another --backup-to, or delete {}",
@@ -192,10 +192,15 @@ impl Place {
         self.open_existing()
     }
 
+    /// The location without credentials.
+    pub(super) fn redacted(&self) -> String {
+        redact(&self.0)
+    }
+
     /// Like [`open`](Place::open), for a member. No archive is begun in place of the one in its record.
     pub(super) fn open_recorded(&self, record: LocationRecord) -> Result<Archive, ArchiveError> {
         if self.directory().is_some_and(|path| !path.exists()) {
-            record.check_empty()?;
+            record.check(&[])?;
         }
         let record = Some(record);
         Ok(Archive {
@@ -366,13 +371,12 @@ impl Archive {
     /// while the archive has vanished.
     async fn folders(&self) -> Result<Vec<String>, ArchiveError> {
         let found = self.store.list_with_delimiter(Some(self.prefix().await?)).await?;
-        let folders = || found.common_prefixes.iter().filter_map(Path::filename);
-        if let Some(record) = &self.record
-            && !folders().any(is_timeline)
-        {
-            record.check_empty()?;
+        let folders = found.common_prefixes.iter().filter_map(Path::filename);
+        let folders = Vec::from_iter(folders.map(str::to_owned));
+        if let Some(record) = &self.record {
+            record.check(&folders)?;
         }
-        Ok(folders().map(str::to_owned).collect())
+        Ok(folders)
     }
 
     /// Writes an object. A file is for its owner alone, and so are the folders made for it: the library

@@ -10,6 +10,7 @@ use quorate_archive::{Journal, Millis, Parent, Position, Reading};
 use quorate_replica::Archiver;
 
 use super::key_record::KeyRecord;
+use super::objects::Place;
 
 /// The log keeps at most this many bytes of entries that are not archived yet.
 pub(super) const MAX_RETAINED_BYTES: u64 = 2 << 30;
@@ -50,6 +51,7 @@ pub(crate) struct BackupState {
     pub(super) restored_from: OnceLock<Parent>,
     pub(super) bootstrap_cluster: OnceLock<u64>,
     pub(super) keys: KeyRecord,
+    location: String,
     /// The cluster's record that the backup is encrypted, as of the last applied entry.
     pub(super) is_marked: AtomicBool,
 }
@@ -60,9 +62,10 @@ pub(super) fn now() -> Millis {
 }
 
 impl BackupState {
-    pub(super) fn new(keys: KeyRecord) -> BackupState {
+    pub(super) fn new(place: &Place) -> BackupState {
         BackupState {
-            keys,
+            keys: KeyRecord::new(place),
+            location: place.redacted(),
             is_marked: AtomicBool::new(false),
             journal: Mutex::default(),
             created: Instant::now(),
@@ -124,6 +127,10 @@ impl Archiver for BackupState {
             .map(|position| position.to_bytes())
             .unwrap_or_default()
             .into()
+    }
+
+    fn location(&self) -> String {
+        self.location.clone()
     }
 
     fn key_id(&self) -> String {

@@ -39,6 +39,11 @@ pub trait Archiver: Debug + Send + Sync {
     fn key_id(&self) -> String {
         String::new()
     }
+
+    /// The archive's location without credentials, for members that ask with [`Unchecked::archive_location_at`].
+    fn location(&self) -> String {
+        String::new()
+    }
 }
 
 impl Unchecked {
@@ -53,8 +58,17 @@ impl Unchecked {
     /// Another member's [key ID](Archiver::key_id). `None` if it does not answer; versions up to 0.3.0 never do.
     #[doc(hidden)]
     pub async fn archive_key_at(&self, member: NodeId) -> Option<String> {
-        let key = peer_requests::send::<Bytes>(self.own_store(), member, &Request::BackupKey).await;
-        Some(String::from_utf8_lossy(&key.ok()?).into_owned())
+        self.text_from(member, &Request::BackupKey).await
+    }
+
+    /// Another member's [location](Archiver::location). `None` if it does not answer; 0.4.0 never does.
+    pub async fn archive_location_at(&self, member: NodeId) -> Option<String> {
+        self.text_from(member, &Request::BackupLocation).await
+    }
+
+    async fn text_from(&self, member: NodeId, request: &Request) -> Option<String> {
+        let text = peer_requests::send::<Bytes>(self.own_store(), member, request).await;
+        Some(String::from_utf8_lossy(&text.ok()?).into_owned())
     }
 
     /// Replicates a [history marker](Command::history_marker), and returns the index of its entry.

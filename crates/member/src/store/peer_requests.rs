@@ -32,6 +32,8 @@ pub(crate) enum Request {
     BackupPosition,
     /// The ID of the key with which the receiver encrypts the backup. Earlier releases refuse this request.
     BackupKey,
+    /// Where the receiver writes the backup. Earlier releases refuse this request.
+    BackupLocation,
     /// Whether the leader may batch entries for the sender. Earlier releases refuse this request.
     AllowLag(bool),
     /// The sender's store is this far behind the log. Earlier releases refuse this request.
@@ -68,6 +70,7 @@ const SPACE: u8 = 20;
 const CHECKS: u8 = 22;
 const READ_LOG: u8 = 23;
 const BACKUP_KEY: u8 = 24;
+const BACKUP_LOCATION: u8 = 25;
 
 const OK: u8 = 0;
 const FAILED: u8 = 1;
@@ -85,6 +88,7 @@ impl Request {
             Request::Repair(message) => Bytes::from(vec![REPAIR, *message as u8]),
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
             Request::BackupKey => Bytes::from_static(&[BACKUP_KEY]),
+            Request::BackupLocation => Bytes::from_static(&[BACKUP_LOCATION]),
             Request::AllowLag(allow) => Bytes::from(vec![ALLOW_LAG, u8::from(*allow)]),
             Request::Behind(lag) => tagged_numbers(BEHIND, [lag.as_millis() as i64].into_iter()),
             Request::Question(question) => [&[QUESTION][..], question].concat().into(),
@@ -122,6 +126,7 @@ impl Request {
                 .map(Request::Attributes),
             BACKUP_POSITION => Some(Request::BackupPosition),
             BACKUP_KEY => Some(Request::BackupKey),
+            BACKUP_LOCATION => Some(Request::BackupLocation),
             ALLOW_LAG => bytes.first().map(|allow| Request::AllowLag(*allow != 0)),
             BEHIND => {
                 let millis = u64::try_from(*decode_numbers(&bytes)?.first()?).ok()?;
@@ -422,6 +427,7 @@ mod tests {
                 last: Index(u64::MAX),
             },
             Request::BackupKey,
+            Request::BackupLocation,
             Request::CheckRoot(None),
             Request::CheckRoot(Some("root".into())),
             Request::Repair(RepairQuery::Blocked),
