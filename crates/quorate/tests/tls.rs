@@ -9,7 +9,9 @@ use common::certs::Authority;
 use common::*;
 use quorate::tls::{TlsOptions, TlsTransport};
 use quorate::*;
-use quorate_node::handshake::{ANSWER_HEAD, Answer, FEATURE_LEVEL, Hello, NodeInfo, Verdict, answer_len};
+use quorate_node::handshake::{
+    ANSWER_HEAD, Answer, FEATURE_LEVEL, Hello, NodeInfo, Served, Verdict, answer_len,
+};
 use quorate_node::rejoin::Reply;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -308,4 +310,53 @@ async fn members_may_share_a_certificate_or_connect_with_one_like_a_clients() {
             stop((node, running)).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_process_without_data_asks_only_visitors_whose_certificates_its_settings_name() {
+    let lines = Lines::default();
+    let _another = tracing::Dispatch::new(Lines::default());
+    let _guard = tracing::subscriber::set_default(lines.clone());
+    let (authority, at, dir) = (Authority::new(), addresses(4), TempDir::new());
+    let own = authority.issue("n1", &[host(&at[0])]);
+    let builder = || {
+        let node = Builder::new(NodeId(1), 0x5eed, dir.path()).listen(listen(&at[0]));
+        let node = node.member(NodeId(1), &at[0]).member(NodeId(2), &at[1]);
+        node.tls(own.clone())
+    };
+    let open = |disk| Checkpointed::open(disk, Count::default());
+    let waiting = rejoin::Rejoin::automatic().run(builder, open, |_| panic!("it has started"));
+    // Names `address` as that of a member that has had a leader.
+    let visit = async |with: &TlsOptions, address: &String| {
+        let mut hello = Hello::inquiry(FEATURE_LEVEL, vec![address.clone()]);
+        hello.info.served = Served::new(true);
+        within(async {
+            while exchange(with, &at[0], &hello).await.is_err() {
+                tokio::task::yield_now().await;
+            }
+        })
+        .await;
+    };
+    let visits = async {
+        let bind = |address| tokio::net::TcpListener::bind(address);
+        let (foreign, moved) = (bind(&at[2]).await.unwrap(), bind(&at[3]).await.unwrap());
+        visit(&authority.issue("service", &[host(&at[2])]), &at[2]).await;
+        visit(&authority.issue("second", &[host(&at[1])]), &at[3]).await;
+        // The second survey that asks this address begins after the first has ended.
+        for _ in 0..2 {
+            within(moved.accept()).await.unwrap();
+        }
+        let asked = foreign.into_std().unwrap().accept();
+        assert_eq!(asked.unwrap_err().kind(), std::io::ErrorKind::WouldBlock);
+    };
+    tokio::select! {
+        ended = waiting => panic!("{ended:?}"),
+        () = visits => {}
+    }
+    assert_eq!(
+        lines
+            .with(r#"--peer-cert-allowed-cn. Certificate: "service""#)
+            .len(),
+        1
+    );
 }

@@ -31,13 +31,16 @@ impl Member {
         }
     }
 
-    pub(crate) fn encode(&self) -> Box<[u8]> {
-        let about = About {
+    pub(crate) fn about(&self) -> About {
+        About {
             name: self.name.clone(),
             addresses: self.addresses.clone(),
             extra: self.extra.clone(),
-        };
-        about.encode()
+        }
+    }
+
+    pub(crate) fn encode(&self) -> Box<[u8]> {
+        self.about().encode()
     }
 
     /// Reads the bytes in a configuration. Unreadable bytes are logged and give an empty description.

@@ -184,7 +184,12 @@ impl Rejoin {
             tracing::warn!(cause = %loss.evidence, "this member cannot use its data and asks the cluster for a new ID");
         }
         let (transport, released) = watched_transport::watch(transport);
-        let lobby = Lobby::open(supervisor.applicant.clone(), transport.clone(), contacts.all());
+        let lobby = Lobby::open(
+            supervisor.applicant.clone(),
+            transport.clone(),
+            contacts.all(),
+            &config.members,
+        );
         // If storage that a majority shares has failed for a moment, no leader will ever come.
         let may_heal = found.data == Data::Unusable && self.last_run.is_none() && self.is_automatic();
         let may_bootstrap = self.request.is_none();
@@ -244,6 +249,10 @@ impl Rejoin {
                         break None;
                     }
                     Action::Bootstrap if lobby.visitors() != surveyed => break None,
+                    Action::Bootstrap if lobby.has_unverified_visitor() => {
+                        sleep(backoff.advance()).await;
+                        break None;
+                    }
                     Action::Bootstrap => {
                         survey::announce_bootstrap(transport, survey.addresses, survey.replies).await;
                         return Ok(Outcome::Start);

@@ -1,17 +1,21 @@
 //! The peer listener of a process whose node has not started. It says what the process is waiting for, and
 //! accepts no member.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use quorate_base::NodeId;
 use quorate_env::JoinSet;
-use quorate_node::handshake::{Answer, Stranger, Verdict};
+use quorate_node::About;
+use quorate_node::handshake::{Answer, Certificate, Stranger, Verdict};
 use quorate_node::rejoin::{Applicant, Data, Question, Reply};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::survey::MAX_CONTACTS;
+use crate::group::membership::Member;
 use crate::host::peer::listen::{Listener, TIMEOUT, certificate_of, read_greeting, write_flushed};
 use crate::host::pending_connections::Place;
 use crate::host::transport::{Accepted, Stream, Transport};
@@ -28,16 +32,27 @@ struct Shared {
     applicant: Applicant,
     /// The configured addresses of the other members.
     contacts: Vec<String>,
+    /// The configured members, including this one. A visitor's certificate must be tied to them or to `contacts`.
+    members: BTreeMap<NodeId, About>,
+    /// Whether a process that has had a leader has connected with another certificate.
+    has_unverified_visitor: AtomicBool,
     /// The addresses of members that have connected and have had a leader.
     visitors: watch::Sender<BTreeSet<String>>,
     may_bootstrap: watch::Sender<bool>,
 }
 
 impl Lobby {
-    pub fn open(applicant: Applicant, transport: Arc<dyn Transport>, contacts: Vec<String>) -> Lobby {
+    pub fn open(
+        applicant: Applicant,
+        transport: Arc<dyn Transport>,
+        contacts: Vec<String>,
+        members: &BTreeMap<NodeId, Member>,
+    ) -> Lobby {
         let shared = Arc::new(Shared {
             applicant,
             contacts,
+            members: members.iter().map(|(id, it)| (*id, it.about())).collect(),
+            has_unverified_visitor: AtomicBool::new(false),
             visitors: watch::Sender::default(),
             may_bootstrap: watch::Sender::default(),
         });
@@ -48,6 +63,11 @@ impl Lobby {
 
     pub fn visitors(&self) -> BTreeSet<String> {
         self.shared.visitors.borrow().clone()
+    }
+
+    /// Whether a cluster may be running that this process cannot trust. It then neither joins that, nor bootstraps another.
+    pub fn has_unverified_visitor(&self) -> bool {
+        self.shared.has_unverified_visitor.load(Relaxed)
     }
 
     /// Completes when there is a visitor that is not `known`.
@@ -79,6 +99,19 @@ impl Shared {
         }
     }
 
+    fn is_trusted(&self, shown: &Certificate, has_had_leader: bool) -> bool {
+        let Err(refusal) = shown.check(NodeId::ZERO, &self.members, &self.contacts) else {
+            return true;
+        };
+        if has_had_leader && !shown.is_clients && !self.has_unverified_visitor.swap(true, Relaxed) {
+            tracing::warn!(
+                "not joining the cluster of a member that has connected, and not bootstrapping another until the next \
+                 start: {refusal}. Certificate: {shown}"
+            );
+        }
+        false
+    }
+
     async fn reply(self: Arc<Self>, mut stream: Box<dyn Stream>, mut place: Place) {
         let read = quorate_env::select! {
             read = read_greeting(&mut stream) => read,
@@ -87,10 +120,9 @@ impl Shared {
         drop(place);
         let Ok((Ok(hello), history)) = read else { return };
         let certificate = certificate_of(&*stream);
-        // The leader may be a member that the configuration does not list, and there is no membership to check it against.
+        // An unlisted leader may learn what this process waits for, but must not tell it where to join.
         let is_peer = certificate.as_ref().is_none_or(|shown| !shown.is_clients);
-        let is_trusted =
-            is_peer && certificate.is_none_or(|shown| !shown.is_public || shown.is_valid_for(&self.contacts));
+        let is_trusted = certificate.is_none_or(|shown| self.is_trusted(&shown, hello.info.served.yet()));
         let (applicant, question) = (&self.applicant, Question::of(&hello));
         if is_trusted && hello.info.served.yet() {
             self.visitors.send_modify(|visitors| {
@@ -117,7 +149,8 @@ impl Shared {
             .visitors
             .borrow()
             .iter()
-            .any(|it| !self.contacts.contains(it));
+            .any(|it| !self.contacts.contains(it))
+            || self.has_unverified_visitor.load(Relaxed);
         if is_trusted && is_founder && !knows_more && question == Some(Question::Bootstrap(applicant.nonce)) {
             self.may_bootstrap.send_replace(true);
         }
