@@ -72,7 +72,7 @@ impl AuthChange {
     /// Creates the entry that revokes the token with this hash.
     ///
     /// It is a login without a user. Tokens are not in the store, so neither this version nor an earlier one, which
-    /// refuses that login, changes the store for it. It therefore needs no feature level.
+    /// refuses that login, changes the store for it. It can therefore be proposed before an upgrade is finalized.
     pub fn logout(token_hash: Bytes) -> AuthChange {
         AuthChange(auth_command::Change::Login(Login {
             token_hash,

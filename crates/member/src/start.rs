@@ -131,7 +131,7 @@ impl Handles {
             handle.clone(),
             options.progress_interval,
             events_out,
-            auth.subscribe(),
+            auth.clone(),
         );
         let watch_runtime = options.watch_runtime.clone().unwrap_or_else(Runtime::current);
         let (state, lifecycle) = watch::channel(marker.initial_state());

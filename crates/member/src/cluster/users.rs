@@ -27,6 +27,9 @@ pub struct AuthStatus {
     pub revision: u64,
 }
 
+/// From this feature level on, all members revoke the token of a logout.
+const LOGOUT_LEVEL: u32 = 8;
+
 impl Cluster {
     /// Changes users, roles or whether authentication is enabled, and logs who did it. Returns the store's
     /// revision. Passwords in the change are in plain text. Needs the `root` role.
@@ -186,7 +189,7 @@ impl Cluster {
             return Ok(());
         };
         let hash = tokens::hash(secret);
-        if !auth.tokens.revoke(&hash) {
+        if !auth.log_out(&hash) {
             // This member has restarted, or the token has expired here while a copy of it is in use elsewhere.
             if !auth.tokens.pace_unknown_logout().await {
                 return Err(Error::NotExecuted(quorate::Reason::Busy));
@@ -196,7 +199,28 @@ impl Cluster {
         }
         self.member.check_level(USERS_LEVEL)?;
         let logout = Command::Auth(AuthChange::logout(hash));
-        self.gate.propose_own(&logout).await.map(drop)
+        self.gate.propose_own(&logout).await?;
+        self.check_logout_is_known().await
+    }
+
+    /// Version 0.4.0 takes a logout for a failed login, and keeps the token.
+    async fn check_logout_is_known(&self) -> Result<(), Error> {
+        if self.has_level(LOGOUT_LEVEL) {
+            return Ok(());
+        }
+        let state = self.node().raft_state().await;
+        let upgrade = state.map_err(|error| Error::NotExecuted(error.0))?.upgrade;
+        let members = upgrade.older.union(&upgrade.unreachable);
+        let names = Vec::from_iter(members.map(|id| self.member_name(*id))).join(", ");
+        if names.is_empty() {
+            return Ok(());
+        }
+        Err(Error::Refused {
+            code: Code::FailedPrecondition,
+            message: format!(
+                "the token may stay valid on {names}, which may run an older version: to end it there, change the password"
+            ),
+        })
     }
 
     async fn issue_token(

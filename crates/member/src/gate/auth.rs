@@ -20,10 +20,11 @@ mod passwords;
 pub(crate) mod root_password;
 pub(crate) mod tokens;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bytes::Bytes;
 use quorate_kv::auth::AuthChange;
 use quorate_kv::{Auth, AuthError, Command, Requester};
 use quorate_proto::quoratepb::auth_command::Change;
@@ -75,6 +76,8 @@ pub struct Authentication {
     /// Whether authentication is on. Every request asks this first.
     enabled: AtomicBool,
     pub(crate) tokens: Tokens,
+    /// The hashes of logged-out tokens whose watchers the hub has yet to cancel.
+    logouts: Mutex<Vec<Bytes>>,
     pub jwt: Option<Arc<Jwt>>,
     pub(crate) passwords: Passwords,
     users_by_certificate: bool,
@@ -98,6 +101,7 @@ impl Authentication {
             state: watch::Sender::default(),
             enabled: AtomicBool::new(false),
             tokens: Tokens::new(ttl.unwrap_or(default.token_ttl)),
+            logouts: Mutex::default(),
             jwt: options.jwt.clone(),
             passwords: Passwords::new(cost.unwrap_or(default.bcrypt_cost)),
             users_by_certificate: options.users_by_certificate,
@@ -120,7 +124,7 @@ impl Authentication {
     pub fn applied(&self, auth: &Auth, command: &Command, index: u64) {
         match command {
             Command::Auth(change) if let Some(hash) = change.revoked_token() => {
-                self.tokens.revoke(hash);
+                self.log_out(hash);
             }
             Command::Auth(AuthChange(Change::Login(login))) => self.tokens.add(auth, login, index),
             Command::Auth(AuthChange(Change::Disable(_))) => self.tokens.clear(),
@@ -128,6 +132,21 @@ impl Authentication {
             Command::Auth(AuthChange(Change::UserChangePassword(user))) => self.tokens.end(&user.name),
             _ => {}
         }
+    }
+
+    /// Ends the token with this hash, and its watchers. Returns whether this member knew the token.
+    pub(crate) fn log_out(&self, hash: &[u8]) -> bool {
+        let was_known = self.tokens.revoke(hash);
+        // A watcher outlives the expiry of its token, so an unknown token may have some too.
+        let mut logouts = self.logouts.lock().unwrap_or_else(PoisonError::into_inner);
+        logouts.push(Bytes::copy_from_slice(hash));
+        self.state.send_modify(|_| {});
+        was_known
+    }
+
+    /// The hashes of the tokens that were logged out since the last call. Each logout wakes the [subscribers](Self::subscribe).
+    pub(crate) fn take_logouts(&self) -> Vec<Bytes> {
+        std::mem::take(&mut self.logouts.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Notes that a snapshot has replaced the store. Call this before its users and roles are published.

@@ -487,6 +487,40 @@ async fn a_watcher_ends_when_its_permission_is_taken_away() {
 }
 
 #[tokio::test]
+async fn a_watcher_ends_when_its_token_is_revoked() {
+    let one = start().await;
+    let root = token(&one.channel, "root").await;
+    let (first, second) = (token(&one.channel, "ann").await, token(&one.channel, "ann").await);
+    let mut watchers = Vec::new();
+    for token in [&first, &second, &root] {
+        let mut watcher = Watcher::open(&one, Some(token)).await;
+        assert!(!watcher.create("a", "b").await.canceled);
+        watchers.push(watcher);
+    }
+    let mut ends_only_the_first = async || {
+        ok(one.kv().put(with(&root, put("a1", "")))).await;
+        let ended = next(&mut watchers.remove(0).responses).await;
+        assert!(ended.cancel_reason.contains("invalid auth token"), "{ended:?}");
+        for watcher in &mut watchers {
+            assert_eq!(next(&mut watcher.responses).await.events.len(), 1);
+        }
+    };
+
+    let logout = format!(r#"{{"token":"{first}"}}"#);
+    let (status, _) = post(one.server.addresses()[0], "/admin/v1/logout", &logout).await;
+    assert_eq!(status, 200);
+    ends_only_the_first().await;
+
+    let change = pb::AuthUserChangePasswordRequest {
+        name: "ann".into(),
+        password: "another".into(),
+        ..Default::default()
+    };
+    ok(Auth::new(one.channel.clone()).user_change_password(with(&root, change))).await;
+    ends_only_the_first().await;
+}
+
+#[tokio::test]
 async fn switching_authentication_off_ends_all_tokens() {
     let one = start().await;
     let root = token(&one.channel, "root").await;

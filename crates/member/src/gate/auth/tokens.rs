@@ -169,6 +169,11 @@ pub(crate) fn hash(secret: &str) -> Bytes {
     Bytes::copy_from_slice(digest(&SHA256, secret.as_bytes()).as_ref())
 }
 
+/// The [`hash`] of a token's secret. A signed token has no such part, and is hashed whole.
+pub(crate) fn hash_of_token(token: &str) -> Bytes {
+    hash(split(token).map_or(token, |(secret, _)| secret))
+}
+
 /// The token for a login that was applied at `index`.
 pub(crate) fn join(secret: &str, index: u64) -> String {
     format!("{secret}.{index}")

@@ -23,7 +23,7 @@ use tokio::time::Instant;
 
 use crate::Error;
 use crate::gate::audit::Record;
-use crate::gate::auth::WatchOwner;
+use crate::gate::auth::{Authentication, WatchOwner};
 use crate::gate::budget::Claim;
 use crate::store::machine::KvMachine;
 use progress::ProgressTimers;
@@ -77,6 +77,7 @@ pub(crate) enum HubRequest {
     Open {
         out: Box<dyn Outlet>,
         address: Option<IpAddr>,
+        token: Option<Bytes>,
         claim: Claim,
         reply: oneshot::Sender<StreamId>,
     },
@@ -123,10 +124,36 @@ impl HubClient {
 struct OpenStream {
     /// The user for whom the last watcher was created.
     owner: Option<String>,
+    /// `None` if the caller has no token.
+    login: Option<Login>,
     address: Option<IpAddr>,
     /// The memory of its queues, on its client's account.
     claim: Claim,
     out: Box<dyn Outlet>,
+}
+
+/// The token of a stream. Its expiry does not end the stream's watchers, but its revocation does.
+struct Login {
+    /// The hash that identifies the token in a logout.
+    token: Bytes,
+    /// The hash of the owner's password when the last watcher was created.
+    password: Option<Bytes>,
+    is_logged_out: bool,
+}
+
+fn password_of(user: Option<&String>, auth: &Auth) -> Option<Bytes> {
+    Some(auth.users().get(user?)?.password.clone())
+}
+
+impl OpenStream {
+    fn check_login(&self, auth: &Auth) -> Result<(), AuthError> {
+        let is_revoked =
+            |login: &Login| login.is_logged_out || login.password != password_of(self.owner.as_ref(), auth);
+        if self.login.as_ref().is_some_and(is_revoked) {
+            return Err(AuthError::InvalidToken);
+        }
+        Ok(())
+    }
 }
 
 type HistoryRead = Pin<Box<dyn Future<Output = Result<HistoryPart, Error>> + Send>>;
@@ -145,6 +172,7 @@ pub(crate) struct HubTask {
     watchers: Arc<[AtomicUsize; 2]>,
     /// Users and roles, published before the events that follow their change.
     auth: watch::Receiver<Arc<Auth>>,
+    logins: Arc<Authentication>,
 }
 
 /// Connects a hub with the node and the streams. `events` must hold every batch applied since the store was
@@ -154,7 +182,7 @@ pub(crate) fn connect(
     handle: Handle<KvMachine>,
     progress: Duration,
     events: mpsc::UnboundedReceiver<ChargedBatch>,
-    auth: watch::Receiver<Arc<Auth>>,
+    logins: Arc<Authentication>,
 ) -> (HubClient, HubTask) {
     let (requests, requests_in) = mpsc::channel(REQUEST_QUEUE);
     let (signals, signals_in) = mpsc::unbounded_channel();
@@ -170,7 +198,8 @@ pub(crate) fn connect(
         events,
         stream_count: stream_count.clone(),
         watchers: Arc::clone(&watchers),
-        auth,
+        auth: logins.subscribe(),
+        logins,
     };
     (
         HubClient {
@@ -263,15 +292,21 @@ impl HubTask {
             HubRequest::Open {
                 out,
                 address,
+                token,
                 claim,
                 reply,
             } => {
                 let id = self.hub.open();
-                let owner = None;
+                let login = token.map(|token| Login {
+                    token,
+                    password: None,
+                    is_logged_out: false,
+                });
                 self.streams.insert(
                     id,
                     OpenStream {
-                        owner,
+                        owner: None,
+                        login,
                         address,
                         claim,
                         out,
@@ -317,34 +352,44 @@ impl HubTask {
             true => Bytes::from_static(b"\0"),
             false => request.key.clone(),
         };
+        let open = self.streams.get_mut(&stream).expect("the stream is open");
         let may = owner.and_then(|owner| {
+            // The logout may have overtaken this request.
+            if auth.is_enabled() && open.login.as_ref().is_some_and(|login| login.is_logged_out) {
+                return Err(AuthError::InvalidToken);
+            }
             auth.check_keys(owner.as_ref(), Access::Read, &key, &request.range_end)?;
             Ok(owner)
         });
         audit.end_with_error(may.as_ref().err().copied().map(Error::from).as_ref());
         match may {
             Ok(owner) => {
-                if let Some(open) = self.streams.get_mut(&stream) {
-                    open.owner = owner.map(|owner| owner.user);
+                open.owner = owner.map(|owner| owner.user);
+                if let Some(login) = &mut open.login {
+                    login.password = password_of(open.owner.as_ref(), &auth);
                 }
                 self.hub.create(stream, request);
             }
             // etcd refuses such a revision first.
             Err(_) if request.start_revision < 0 => self.hub.create(stream, request),
             Err(error) => {
-                let reason = self.streams[&stream].out.cancel_reason(error);
+                let reason = open.out.cancel_reason(error);
                 self.hub.refuse(stream, reason);
             }
         }
     }
 
-    /// Cancels the watchers whose owners may not read the keys any more. No event that was applied after the
+    /// Cancels the watchers whose owners may not read the keys any more, or whose tokens are revoked. No event that was applied after the
     /// change is delivered to them, since this runs before each delivery.
     fn check_owners(&mut self) {
         if !self.auth.has_changed().unwrap_or(false) {
             return;
         }
         let auth = self.auth.borrow_and_update().clone();
+        let logouts = self.logins.take_logouts();
+        for login in self.streams.values_mut().filter_map(|open| open.login.as_mut()) {
+            login.is_logged_out |= logouts.contains(&login.token);
+        }
         if !auth.is_enabled() {
             return;
         }
@@ -354,7 +399,9 @@ impl HubTask {
             let revision = auth.revision();
             let owner = open.owner.clone().map(|user| Requester { user, revision });
             let may = auth.check_keys(owner.as_ref(), Access::Read, key, range_end);
-            may.err().map(|error| open.out.cancel_reason(error))
+            may.and_then(|()| open.check_login(&auth))
+                .err()
+                .map(|error| open.out.cancel_reason(error))
         });
     }
 

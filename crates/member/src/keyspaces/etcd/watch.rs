@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use super::hub::queue::{self, queue};
 use super::hub::{HubRequest, Outlet, Signal};
 use crate::gate::audit::Protocol;
+use crate::gate::auth::tokens;
 use crate::limits::Limits;
 use crate::records::activity::{Activity, Client};
 use crate::{Caller, Error, Etcd};
@@ -109,6 +110,7 @@ impl Etcd {
         let open = self.state.hub.requests.send(HubRequest::Open {
             out,
             address,
+            token: caller.credentials.token.as_deref().map(tokens::hash_of_token),
             claim: self.gate.budget.claim(address),
             reply,
         });
