@@ -39,8 +39,8 @@ pub type WitnessRequest<T> = Pin<Box<dyn Future<Output = io::Result<T>> + Send>>
 /// rolls back a write. A *location* names the record and is replicated, so it must not contain credentials. A
 /// *version* is any text that differs whenever the content does.
 ///
-/// The tests of a store also use locations that extend the record's by a suffix. A store may ignore the location, or
-/// refuse those with [`io::ErrorKind::PermissionDenied`].
+/// The tests of a store also use locations that extend the record's by a suffix. A store that refuses those is not
+/// accepted.
 pub trait WitnessStore: fmt::Debug + Send + Sync + 'static {
     /// The record's content and version, including every write that has completed. `None` if there is no record.
     fn read(&self, location: &str) -> WitnessRequest<Option<(Bytes, String)>>;

@@ -53,9 +53,12 @@ impl Flaw {
 
 /// Unlike a [`Problem`], this keeps the kind of a store's error.
 #[derive(Debug, thiserror::Error)]
-enum Failure {
+pub(crate) enum Failure {
     #[error(transparent)]
     Request(#[from] io::Error),
+    /// The store does not serve a location that a test needs. The problem names it.
+    #[error(transparent)]
+    Untested(Problem),
     #[error(transparent)]
     Found(#[from] Problem),
 }
@@ -64,7 +67,31 @@ impl Failure {
     fn problem(self) -> Problem {
         match self {
             Failure::Request(error) => unreachable(error),
-            Failure::Found(problem) => problem,
+            Failure::Untested(problem) | Failure::Found(problem) => problem,
+        }
+    }
+
+    /// Why the store must not be trusted. `None` if the test was only disturbed.
+    pub(crate) fn verdict(self) -> Option<Problem> {
+        match self {
+            Failure::Untested(problem) => Some(problem),
+            Failure::Found(problem) => problem.is_unsafe_store().then_some(problem),
+            Failure::Request(_) => None,
+        }
+    }
+
+    /// For a failure at a location beside the record's.
+    fn at(self, place: &Place) -> Failure {
+        match self {
+            Failure::Request(error) if is_off_limits(&error) => {
+                let why = format!(
+                    "the store's conditional writes cannot be tested: allow reading and writing every location that \
+                     extends the record's by a suffix, such as {} ({error})",
+                    place.location
+                );
+                Failure::Untested(unreachable(io::Error::other(why)))
+            }
+            other => other,
         }
     }
 }
@@ -79,12 +106,14 @@ fn is_off_limits(error: &io::Error) -> bool {
 }
 
 /// For a request that a sound store may reject with any error. `None` if it does so twice, which is no longer chance.
+/// A missing permission says nothing about the request's condition, so it is an error.
 async fn unless_rejected<T, F>(request: impl Fn() -> F) -> io::Result<Option<T>>
 where
     F: Future<Output = io::Result<T>>,
 {
     for _ in 0..2 {
         match request().await {
+            Err(error) if error.kind() == ErrorKind::PermissionDenied => return Err(error),
             Err(error) if is_off_limits(&error) => break,
             Err(error) if error.kind() != ErrorKind::TimedOut => {}
             answer => return answer.map(Some),
@@ -109,19 +138,19 @@ impl Place {
     }
 
     /// Tests the store of the live record with this identity. A bad store could lose a vote to any write of that record,
-    /// so this writes only `LOCATION.probe`, and skips the tests of writes if the store does not offer that location.
+    /// so this writes only `LOCATION.probe`, and skips the tests of writes if that holds another record.
     ///
     /// # Errors
-    /// The audit was inconclusive unless [`Problem::is_unsafe_store`].
-    pub(crate) async fn audit(&self, id: u64) -> Result<(), Problem> {
+    /// The audit was inconclusive unless there is a [`Failure::verdict`].
+    pub(crate) async fn audit(&self, id: u64) -> Result<(), Failure> {
         let scratch = self.beside("probe");
         // In this order, an empty scratch location proves that the store tells the two apart.
         let found = scratch.try_read().await;
         let (live, _) = self.read().await?;
         if live.record.id != id {
-            return Err(Problem::Foreign);
+            return Err(Problem::Foreign.into());
         }
-        self.check_independence(&live).await.map_err(Failure::problem)?;
+        self.check_independence(&live).await?;
         let probed = match found {
             Ok(None) => scratch.probe(SCRATCH, None).await,
             Ok(Some((Some(stored), version))) if stored.history == SCRATCH => {
@@ -130,10 +159,7 @@ impl Place {
             Ok(Some(_)) => return Ok(()),
             Err(error) => Err(error.into()),
         };
-        match probed {
-            Err(Failure::Request(error)) if is_off_limits(&error) => Ok(()),
-            probed => probed.map(drop).map_err(Failure::problem),
-        }
+        probed.map(drop).map_err(|failure| failure.at(&scratch))
     }
 
     async fn probe(&self, history: u64, earlier: Option<Versioned>) -> Result<Versioned, Failure> {
@@ -159,7 +185,11 @@ impl Place {
         self.check_refusal(history, None).await?;
         // Even if the location was empty: only a successful replacement shows a client how the store wants a version to
         // be written, so the first attempt may have been refused for its form alone.
-        patient.beside("absent").check_absence(history).await?;
+        let absent = patient.beside("absent");
+        absent
+            .check_absence(history)
+            .await
+            .map_err(|failure| failure.at(&absent))?;
         // A cache in front of the store would make members take the record for missing or rolled back.
         match self.read().await? {
             found if found.0 == created => Ok(found),
@@ -201,12 +231,11 @@ impl Place {
         Ok(written.flatten().map(|_| version))
     }
 
-    /// The same at a location that may be forbidden, taken, or only another name for the record.
+    /// The same at a location that may be taken, or only another name for the record.
     async fn check_absence(&self, history: u64) -> Result<(), Failure> {
-        let flaw = match unless_rejected(|| self.try_read()).await? {
-            Some(None) => self.replace_nothing(history).await?.map(|_| Flaw::MatchesMissing),
-            Some(Some((Some(stored), _))) => Flaw::of(&stored),
-            _ => None,
+        let flaw = match self.try_read().await? {
+            None => self.replace_nothing(history).await?.map(|_| Flaw::MatchesMissing),
+            Some((stored, _)) => stored.as_ref().and_then(Flaw::of),
         };
         flaw.map_or(Ok(()), |flaw| Err(flaw.at(self)))
     }

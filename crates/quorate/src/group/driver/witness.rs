@@ -164,8 +164,8 @@ impl<S: StateMachine> Driver<S> {
         let (shared, mut task) = (self.shared.clone(), JoinSet::new());
         let place = Place::new(&shared.witness, status.location.clone(), shared.election);
         task.spawn(async move {
-            while let Err(problem) = place.audit(id).await {
-                if problem.is_unsafe_store() {
+            while let Err(failure) = place.audit(id).await {
+                if let Some(problem) = failure.verdict() {
                     shared.inbox.done(Done::Audited(id, Some(problem)));
                 }
                 tokio::time::sleep(AUDIT_RETRY).await;

@@ -21,12 +21,12 @@ enum Quirk {
     RacyReplacement,
     Unconditional,
     OwnCluster,
+    OnlyOneKey,
+    WritesOnlyOneKey,
     // The rest is sound.
     /// Every other version is refused for its form until the client has replaced a record.
     BareTags,
     IgnoresLocation,
-    OnlyOneKey,
-    WritesOnlyOneKey,
     RejectsMissing,
     OneByOne,
     AbortsRivals,
@@ -156,6 +156,10 @@ impl WitnessStore for Store {
     }
 }
 
+async fn audit(place: &Place, id: u64) -> Result<(), Problem> {
+    place.audit(id).await.map_err(Failure::problem)
+}
+
 fn flaws(location: &str) -> [(Quirk, Problem); 5] {
     [
         (MatchesMissing, Problem::MatchesMissing(location.into())),
@@ -210,12 +214,10 @@ async fn a_verdict_is_reached_despite_an_earlier_record_and_holds_until_it_is_de
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_sound_store_is_accepted_although_it_is_slow_or_restricted() {
+async fn a_sound_store_is_accepted_although_it_is_slow_or_unusual() {
     for quirk in [
         BareTags,
         IgnoresLocation,
-        OnlyOneKey,
-        WritesOnlyOneKey,
         RejectsMissing,
         OneByOne,
         AbortsRivals,
@@ -228,7 +230,7 @@ async fn a_sound_store_is_accepted_although_it_is_slow_or_restricted() {
             assert_eq!(store.lock().objects.len(), 1);
             let id = created.as_ref().unwrap().0.record.id;
             for _ in 0..2 {
-                assert_eq!(place.audit(id).await, Ok(()), "{quirk:?}");
+                assert_eq!(audit(&place, id).await, Ok(()), "{quirk:?}");
             }
             assert_eq!(created, place.read().await, "{quirk:?}");
         }
@@ -247,11 +249,11 @@ async fn a_creation_takes_few_round_trips() {
 #[tokio::test(start_paused = true)]
 async fn an_audit_finds_each_flaw_and_never_writes_the_live_record() {
     for (flaw, problem) in flaws("w.probe") {
-        for other in [Busy, IgnoresLocation, OnlyOneKey] {
+        for other in [Busy, IgnoresLocation] {
             let (store, place) = Store::with(&[flaw, other], true);
             let expected = (other == Busy || flaw == OwnCluster).then(|| problem.clone());
             for _ in 0..2 {
-                assert_eq!(place.audit(LIVE).await.err(), expected, "{flaw:?}, {other:?}");
+                assert_eq!(audit(&place, LIVE).await.err(), expected, "{flaw:?}, {other:?}");
             }
             assert!(store.lock().writes.iter().all(|it| it.1 != "w"));
         }
@@ -262,17 +264,17 @@ async fn an_audit_finds_each_flaw_and_never_writes_the_live_record() {
 async fn an_audit_that_is_disturbed_raises_no_alarm() {
     for lead in 0..20 {
         let (_, place) = Store::with(&[Busy], true);
-        let (first, second) = tokio::join!(place.audit(LIVE), async {
+        let (first, second) = tokio::join!(audit(&place, LIVE), async {
             sleep(lead * LATENCY / 2).await;
-            place.audit(LIVE).await
+            audit(&place, LIVE).await
         });
         for result in [first, second] {
             assert!(matches!(result, Ok(()) | Err(Problem::Conflict)), "{result:?}");
         }
-        assert_eq!(place.audit(LIVE).await, Ok(()));
+        assert_eq!(audit(&place, LIVE).await, Ok(()));
     }
     let (store, place) = Store::with(&[IgnoresLocation], false);
-    assert_eq!(place.audit(LIVE).await, Err(Problem::Missing));
+    assert_eq!(audit(&place, LIVE).await, Err(Problem::Missing));
     assert!(store.lock().writes.is_empty());
 }
 
@@ -282,4 +284,23 @@ async fn a_record_that_only_seemed_lost_is_not_replaced() {
     place.lost = Some(LIVE);
     assert_eq!(place.create(HISTORY).await, Err(Problem::Conflict));
     assert!(store.lock().writes.is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_store_that_forbids_a_test_is_not_accepted() {
+    let is_untested = |problem: &Problem| problem.to_string().contains("cannot be tested");
+    for quirk in [OnlyOneKey, WritesOnlyOneKey] {
+        for has_record in [false, true] {
+            let (_, place) = Store::with(&[quirk], has_record);
+            assert!(
+                is_untested(&place.create(HISTORY).await.unwrap_err()),
+                "{quirk:?}"
+            );
+        }
+        let (_, place) = Store::with(&[quirk], true);
+        assert!(
+            is_untested(&place.audit(LIVE).await.unwrap_err().verdict().unwrap()),
+            "{quirk:?}"
+        );
+    }
 }
