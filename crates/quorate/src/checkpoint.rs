@@ -33,6 +33,12 @@ pub type Frozen = Box<dyn FnOnce() -> Vec<u8> + Send>;
 /// Completes the body of a frozen state, on another thread.
 pub(crate) type Finish = Box<dyn FnOnce(&mut Body) -> io::Result<()> + Send>;
 
+/// The error of a [`Finish`] whose bytes would load as another state. All members have that state, so stopping would
+/// stop the cluster. The log keeps the commands instead, until one of them or another release makes it savable.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub(crate) struct Unsavable(pub String);
+
 /// A deterministic state in memory: the same commands in the same order give the same state and the same
 /// outputs on every node.
 ///
@@ -112,7 +118,7 @@ struct Progress {
     durable: AtomicU64,
     /// Bytes of the last checkpoint.
     size: AtomicU64,
-    /// A checkpoint has failed on a full disk, and urgent requests are refused.
+    /// A checkpoint has failed on a full disk or was [`Unsavable`], and urgent requests are refused.
     no_room: AtomicBool,
 }
 
@@ -330,7 +336,12 @@ impl<S: State> StateMachine for Checkpointed<S> {
         let (at, finish) = (self.applied, self.state.freeze_into(&mut body));
         let (disk, progress) = (self.disk.clone(), self.progress.clone());
         Some(Box::new(move || {
-            finish(&mut body)?;
+            if let Err(error) = finish(&mut body) {
+                let why = error.downcast::<Unsavable>()?;
+                tracing::error!("skipping a checkpoint, so the log cannot be compacted: {why}");
+                progress.no_room.store(true, Ordering::SeqCst);
+                return Ok(());
+            }
             let size = body.len();
             let written = file::write(at, body);
             let no_room = matches!(&written, Err(error) if is_full(error));

@@ -423,3 +423,65 @@ async fn each_of_many_groups_has_its_own_commands_entries_and_failure() {
     within(groups.shutdown()).await;
     within(running).await.unwrap();
 }
+
+/// `Some(None)` decodes as `None`.
+#[derive(Default, Serialize, Deserialize)]
+struct Nested {
+    kept: Option<Inner>,
+}
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Inner(Option<u8>);
+
+#[derive(Serialize, Deserialize)]
+enum Nest {
+    Reply(Option<u8>),
+    Keep(Option<u8>),
+}
+
+impl TypedState for Nested {
+    type Command = Nest;
+    type Reply = Option<Inner>;
+
+    fn apply(&mut self, _: LogId, command: Nest) -> Self::Reply {
+        match command {
+            Nest::Reply(value) => return Some(Inner(value)),
+            Nest::Keep(value) => self.kept = Some(Inner(value)),
+        }
+        None
+    }
+}
+
+#[tokio::test]
+async fn a_reply_that_would_change_is_an_error_for_its_proposer() {
+    let dir = TempDir::new();
+    let node = start_alone::<Nested>(dir.path()).await.unwrap();
+    let mut session = within(node.0.session()).await.unwrap();
+    let result = within(session.execute(Nest::Reply(None))).await;
+    assert!(matches!(result, Err(Error::Reply(_))), "{result:?}");
+    let result = within(session.execute(Nest::Reply(Some(1)))).await;
+    assert_eq!(result, Ok(Some(Inner(Some(1)))));
+    stop(node).await;
+}
+
+#[tokio::test]
+async fn a_state_that_would_change_is_not_saved_and_stops_nothing() {
+    let dir = TempDir::new();
+    let node = start_alone::<Nested>(dir.path()).await.unwrap();
+    let mut session = within(node.0.session()).await.unwrap();
+    within(session.execute(Nest::Keep(None))).await.unwrap();
+    stop(node).await;
+
+    let node = start_alone::<Nested>(dir.path()).await.unwrap();
+    let mut session = within(node.0.session()).await.unwrap();
+    let is_intact = within(node.0.read(|state| state.kept == Some(Inner(None)))).await;
+    assert_eq!(is_intact, Ok(true));
+    within(node.0.checkpoint()).await.unwrap_err();
+    let mut snapshot = within(node.0.backup()).await.unwrap();
+    let error = snapshot.read_to_end(&mut Vec::new()).unwrap_err().to_string();
+    assert!(error.contains("a different value"), "{error}");
+
+    within(session.execute(Nest::Keep(Some(1)))).await.unwrap();
+    within(node.0.checkpoint()).await.unwrap();
+    stop(node).await;
+}

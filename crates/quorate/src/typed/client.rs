@@ -21,7 +21,7 @@ pub enum Error<E> {
     /// The proposal failed. The value says whether the command may have been executed.
     #[error(transparent)]
     Propose(E),
-    /// The command **was executed**, but its reply cannot be encoded or decoded.
+    /// The command **was executed**, but its reply does not survive encoding and decoding.
     #[error("the command was executed, but its reply is invalid: {0}")]
     Reply(CodecError),
 }
@@ -42,7 +42,7 @@ pub fn encode_command<T: TypedState>(command: &T::Command) -> Result<Bytes, Code
 pub fn decode_reply<T: TypedState>(output: &Answer) -> Result<T::Reply, CodecError> {
     match output {
         Answer::Done(reply) if reply.is_empty() => Err(CodecError::Serialize(
-            "the reply's `Serialize` returned an error".into(),
+            "the reply's `Serialize` returned an error, or it would decode to a different value".into(),
         )),
         Answer::Done(reply) => codec::decode(reply),
         other => Err(CodecError::Deserialize(format!("{other:?} is not a reply"))),

@@ -5,6 +5,7 @@
 //! would execute a different command than the other members, or drop a part of a snapshot.
 
 use std::io::{self, BufReader, BufWriter, Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use rmp_serde::decode::{Deserializer, Error as DecodeError, ReadSlice};
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -106,25 +107,47 @@ fn decode_value<'de, V: DeserializeOwned>(
 /// Encodes a value for storage, after checking that this program can read it back.
 pub(super) fn encode_checked<V: Serialize + DeserializeOwned>(value: &V) -> Result<Vec<u8>, CodecError> {
     let bytes = encode(value)?;
-    decode::<V>(&bytes)?;
+    check_unchanged(fingerprint_of(value)?, &decode::<V>(&bytes)?)?;
     Ok(bytes)
+}
+
+pub(super) fn fingerprint_of<V: Serialize>(value: &V) -> Result<u64, CodecError> {
+    fingerprint::of(value).map_err(|error| CodecError::Serialize(error.to_string()))
+}
+
+/// Compares a decoded value with the [fingerprint](fingerprint_of) of the one that was encoded.
+pub(super) fn check_unchanged<V: Serialize>(original: u64, decoded: &V) -> Result<(), CodecError> {
+    (fingerprint_of(decoded)? == original)
+        .then_some(())
+        .ok_or(CodecError::Changed)
+}
+
+/// Encodes a reply, unless its proposer would decode another value without noticing.
+///
+/// This runs on every member and at every restart, so the check must never end the process. It leaves a reply that
+/// is too deep for the stack or cannot be decoded to its proposer.
+pub(super) fn encode_reply<V: Serialize + DeserializeOwned>(value: &V) -> Result<Vec<u8>, CodecError> {
+    let bytes = encode(value)?;
+    match catch_unwind(AssertUnwindSafe(|| check_for_log(value, &bytes))) {
+        Ok(Err(CodecError::Changed)) => Err(CodecError::Changed),
+        _ => Ok(bytes),
+    }
 }
 
 /// Like [`encode_checked`], and also limits the nesting.
 pub(super) fn encode_for_log<V: Serialize + DeserializeOwned>(value: &V) -> Result<Vec<u8>, CodecError> {
     let bytes = encode(value)?;
+    check_for_log(value, &bytes).map(|()| bytes)
+}
+
+fn check_for_log<V: Serialize + DeserializeOwned>(value: &V, bytes: &[u8]) -> Result<(), CodecError> {
     // This needs a pass of its own: typed decoding does not count enum variants towards the limit.
     let mut structure = Deserializer::from_read_ref(&bytes[1..]);
     structure.set_max_depth(MAX_COMMAND_DEPTH + 1);
     if let Err(DecodeError::DepthLimitExceeded) = IgnoredAny::deserialize(&mut structure) {
         return Err(CodecError::TooDeep);
     }
-    let hash = |value| fingerprint::of(value).map_err(|error| CodecError::Serialize(error.to_string()));
-    let decoded = decode::<V>(&bytes)?;
-    if hash(value)? != hash(&decoded)? {
-        return Err(CodecError::Changed);
-    }
-    Ok(bytes)
+    check_unchanged(fingerprint_of(value)?, &decode::<V>(bytes)?)
 }
 
 /// A checksum of a value's encoding, for [`TypedState::state_hash`](super::TypedState::state_hash). It is the

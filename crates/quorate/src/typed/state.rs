@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::codec::{self, CodecError};
-use crate::checkpoint::{Body, Checkpointed, Finish, Frozen, State};
+use crate::checkpoint::{Body, Checkpointed, Finish, Frozen, State, Unsavable};
 use crate::group::session::Sessions;
 
 /// A deterministic state in memory whose commands, replies and snapshots are encoded with serde. The rules of
@@ -91,7 +91,7 @@ impl<T: TypedState> State for Typed<T> {
             Ok(command) => {
                 // The command has been executed, so only its proposer needs to hear of a reply's failure.
                 let reply = self.state.apply(at, command);
-                codec::encode(&reply).unwrap_or_default().into()
+                codec::encode_reply(&reply).unwrap_or_default().into()
             }
             Err(error) => {
                 self.undecodable.get_or_insert((at, error));
@@ -129,15 +129,14 @@ impl<T: TypedState> State for Typed<T> {
 
     fn freeze_into(&self, body: &mut Body) -> Finish {
         let (offset, copy) = (body.len(), self.state.freeze());
-        let encoded = if copy.is_none() {
-            codec::encode_into(&self.state, body)
-        } else {
-            Ok(())
+        let encode = |state: &T, body: &mut Body| {
+            codec::encode_into(state, body).and_then(|()| codec::fingerprint_of(state))
         };
+        let encoded = copy.ok_or_else(|| encode(&self.state, body));
         Box::new(move |body| {
-            saved(copy.map_or(encoded, |copy| codec::encode_into(&copy, body)));
-            saved(codec::decode_body::<T>(body, offset)?);
-            Ok(())
+            let original = saved(encoded.map_or_else(|encoded| encoded, |copy| encode(&copy, body)));
+            let decoded = saved(codec::decode_body::<T>(body, offset)?);
+            codec::check_unchanged(original, &decoded).map_err(|error| invalid(Unsavable(unsavable(&error))))
         })
     }
 
@@ -145,9 +144,16 @@ impl<T: TypedState> State for Typed<T> {
         if let Some(copy) = self.state.freeze() {
             return Box::new(move || saved(codec::encode_checked(&copy)));
         }
-        let encoded = codec::encode(&self.state);
+        let (encoded, original) = (codec::encode(&self.state), codec::fingerprint_of(&self.state));
         // The check runs on the other thread, where it delays no command.
-        Box::new(move || saved(encoded.and_then(|bytes| codec::decode::<T>(&bytes).map(|_| bytes))))
+        Box::new(move || {
+            let bytes = saved(encoded);
+            saved(codec::check_unchanged(
+                saved(original),
+                &saved(codec::decode::<T>(&bytes)),
+            ));
+            bytes
+        })
     }
 }
 
