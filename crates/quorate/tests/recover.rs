@@ -20,6 +20,12 @@ async fn remains() -> (Cluster, u64) {
         let leader = cluster.leader().await;
         cluster.connected().await;
         reach(cluster.handle(leader), add(7), 7).await;
+        // A former member recognizes the recovered cluster by the history ID.
+        let has_history = |dir: &TempDir| {
+            let file = HistoryFile::load(&DirDisk::open(dir.path()).unwrap());
+            matches!(file, Ok(Some(file)) if file.provenance.history.id().is_some())
+        };
+        until(|| cluster.dirs.values().all(has_history)).await;
         let others = (1..=3).filter(|id| *id != leader);
         others.for_each(|id| cluster.kill(id));
         let handle = cluster.handle(leader).clone();
@@ -93,6 +99,16 @@ async fn the_data_of_one_member_becomes_a_cluster_that_can_grow() {
     // The other members come back with their old data, but their cluster no longer exists.
     let old = id % 3 + 1;
     cluster.start_member(old).await;
+    let former = cluster.members.remove(&old).unwrap();
+    let why = fate(former.running).await;
+    assert!(
+        matches!(&why, Fatal::Refused(why) if why.contains("a recovered one")),
+        "{why}"
+    );
+    assert_eq!(former.handle.local(|_| ()).await, Err(ReadError(Reason::Stopped)));
+    former.runtime.shutdown_background();
+    let again = start(cluster.config(old), Sum::open).await.unwrap_err();
+    assert!(matches!(again, StartError::Refused { .. }), "{again}");
     for new in [4, 5] {
         let address = cluster.prepare_member(new);
         let added = MemberChange::AddLearner {
@@ -118,7 +134,6 @@ async fn the_data_of_one_member_becomes_a_cluster_that_can_grow() {
     }
     reach(cluster.handle(5), add(1), 16).await;
     assert_eq!(sum_at(cluster.handle(4)).await, 16);
-    assert_eq!(cluster.handle(old).status().leader, None);
     cluster.stop_all().await;
 }
 

@@ -54,6 +54,8 @@ pub(crate) struct Shared<S: StateMachine> {
     pub fault: std::sync::Mutex<Option<crate::rejoin::Fault>>,
     /// That cluster may be the successor of this one.
     pub met_other_cluster: tokio::sync::Notify,
+    /// A [`Rejoin`](crate::rejoin::Rejoin) looks for that successor, so the node need not.
+    pub is_supervised: watch::Sender<bool>,
     /// The ID of a learner's last leader while that connects with another data directory, or 0.
     pub wiped_leader: AtomicU64,
     pub witness: WitnessState,
@@ -111,6 +113,7 @@ impl<S: StateMachine> Shared<S> {
             repair: RepairState::default(),
             fault: Default::default(),
             met_other_cluster: Default::default(),
+            is_supervised: watch::Sender::default(),
             wiped_leader: AtomicU64::new(0),
             witness: WitnessState::default(),
             hosting,

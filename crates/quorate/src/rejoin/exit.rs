@@ -145,7 +145,9 @@ impl<S: StateMachine> Shared<S> {
 impl Rejoin {
     /// Notes why the node has ended. Returns whether the member looks for a new place.
     pub(super) fn retries(&mut self, fault: &Fault, status: &Status, had_leader: bool) -> bool {
-        let retries = fault.cause.is_retried(self.is_automatic(), had_leader);
+        // The node itself has met its successor, before this supervisor began to watch it.
+        let is_superseded = fault.cause == Cause::Superseded;
+        let retries = is_superseded || fault.cause.is_retried(self.is_automatic(), had_leader);
         if retries {
             let mut loss = fault.clone();
             if loss.cause == Cause::Removed {

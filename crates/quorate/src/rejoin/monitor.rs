@@ -15,6 +15,7 @@ use crate::group::handle::Handle;
 use crate::group::membership::Membership;
 use crate::group::status::Status;
 use crate::host::transport::Transport;
+use crate::host::work::Report;
 
 /// A member surveys the others after this many election timeouts without a leader.
 const LEADERLESS: u32 = 3;
@@ -29,6 +30,9 @@ impl Rejoin {
         may_stop: bool,
     ) {
         let features = self.features;
+        if may_stop {
+            node.shared().is_supervised.send_replace(true);
+        }
         let proven = tokio::select! {
             biased;
             cause = meet_successor(node, &transport, features), if may_stop => Some(cause),
@@ -114,6 +118,28 @@ impl Rejoin {
             }
         }
     }
+}
+
+/// Ends a node without a supervisor when its cluster has a successor, or a fork that leads. It would otherwise serve an
+/// outdated state forever, and together with other former members even accept writes.
+pub(crate) async fn stop_if_superseded<S: StateMachine>(
+    node: Handle<S>,
+    transport: Arc<dyn Transport>,
+    features: u32,
+) {
+    let mut is_supervised = node.shared().is_supervised.subscribe();
+    let search = async {
+        // A supervisor gets the handle only after the start.
+        sleep(node.shared().election).await;
+        meet_successor(&node, &transport, features).await
+    };
+    let cause = tokio::select! {
+        biased;
+        _ = is_supervised.wait_for(|is_supervised| *is_supervised) => return,
+        cause = search => cause,
+    };
+    let fault = wording::describe(cause, &node.status().membership.members);
+    node.shared().reports()(Report::Failed(node.shared().refuse(fault.cause, fault.evidence)));
 }
 
 /// Completes when the cluster's successor, or the leader of a fork, answers at the address of a member. Neither accepts

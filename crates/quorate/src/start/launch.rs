@@ -32,7 +32,7 @@ use crate::host::staging::Staging;
 use crate::host::work::{Report, Reports, panic_text};
 use crate::opened::Opened;
 use crate::recover::retire::Retirement;
-use crate::rejoin::{Cause, Fault};
+use crate::rejoin::{Cause, Fault, record_of, stop_if_superseded};
 
 /// What the other groups of a host add to group 0.
 #[derive(Default)]
@@ -71,6 +71,8 @@ impl Site {
         extension: Extension,
     ) -> Result<Launched, StartError> {
         let incarnation = opened.myself.info.incarnation;
+        // The hosts of many groups keep their cluster ID in a recovery.
+        let may_be_superseded = extension.intercept.is_none();
         let reports = extension.intercept.unwrap_or_else(|| shared.reports());
         let watch = self.watch_directory(shared.clone())?;
         let transport_released;
@@ -84,6 +86,15 @@ impl Site {
             known_peers,
             founders,
         } = self.assemble(opened, (shared.clone(), links), reports)?;
+        let mut search = JoinSet::new();
+        if may_be_superseded {
+            let stop = stop_if_superseded(
+                Handle::new(shared.clone()),
+                self.transport.clone(),
+                self.config.features,
+            );
+            search.spawn_on(stop.in_current_span(), self.executor.runtime());
+        }
         let Site {
             config,
             disk: refusal_disk,
@@ -113,7 +124,7 @@ impl Site {
         let end = async move {
             // This logs the result at once, since the rest may take long.
             let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
-            drop(watch);
+            drop((watch, search));
             if let Some(lost) = loss_behind(&result, watched, shutdown_timeout).await {
                 let fatal = data_loss(&ending.0, &lost);
                 tracing::error!(%fatal, "the failure was caused by lost data");
@@ -148,7 +159,7 @@ impl Site {
             && fault.cause != Cause::FilesLost
             // The node ends either way. Without the record it may start again, and is refused again. Only
             // after very many such starts do the peers no longer recognise it.
-            && let Err(error) = refused::note(&*refusal_disk, incarnation, &fault.evidence)
+            && let Err(error) = refused::note(&*refusal_disk, incarnation, &record_of(&fault))
             {
                 tracing::error!(%error, "cannot record that this data directory was rejected");
             }
