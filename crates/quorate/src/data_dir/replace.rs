@@ -425,12 +425,11 @@ pub(crate) fn is_spare(name: &str) -> bool {
     STATES.iter().any(|names| names.spare == name)
 }
 
-/// Keeps the spare of a disputed replica that is not running. Its files on `disk` have this prefix.
-pub(crate) fn keep_spare(disk: &dyn Disk, prefix: &str) -> io::Result<()> {
+/// Keeps the spare of a disputed replica that is not running.
+pub(crate) fn keep_spare(disk: &dyn Disk) -> io::Result<()> {
     for names in &STATES {
-        let [spare, current] = [names.spare, names.current].map(|name| format!("{prefix}{name}"));
-        if placeholders::len(disk, &spare)?.is_some() {
-            keep_outvoted(disk, &spare, &current)?;
+        if placeholders::len(disk, names.spare)?.is_some() {
+            keep_outvoted(disk, names.spare, names.current)?;
         }
     }
     Ok(())

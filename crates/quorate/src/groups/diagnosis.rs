@@ -52,7 +52,7 @@ pub enum GroupRemedy {
     /// Fix what has stopped or blocked the replicas on these hosts, and restart them. Their data may be intact. A host
     /// with version 0.3.0 or earlier must be upgraded, since it does not say how its replica is damaged.
     Restart(Vec<NodeId>),
-    /// Call [`Groups::set_replicas`] with these hosts. That deletes the other replicas, including any that have diverged.
+    /// Call [`Groups::set_replicas`] with these hosts. That deletes the other replicas, but keeps a diverged state.
     SetReplicas(ReplicaSet),
     /// Call [`Groups::recover`] with these hosts.
     Recover(ReplicaSet),

@@ -5,9 +5,10 @@ use std::collections::BTreeSet;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use quorate_base::disk::OUTVOTED;
-use quorate_base::{Damage, Disk, DiskFile, GroupId, NodeId};
+use quorate_base::disk::{OUTVOTED, keep_outvoted};
+use quorate_base::{Damage, DamageKind, Disk, DiskFile, GroupId, NodeId};
 use quorate_node::repair::{LEDGER, Ledger};
+use quorate_node::staging::STAGING;
 
 use super::dispute;
 use crate::data_dir::replace::{StateDisk, is_spare, keep_spare, remove_if_present};
@@ -49,28 +50,20 @@ impl Files {
         disk: StateDisk,
         is_in_log: impl Fn(GroupId, NodeId) -> bool,
     ) -> io::Result<Arc<Files>> {
-        let mut names = BTreeSet::new();
-        let mut has_removed = false;
-        let files = disk.list()?;
-        for (owner, name) in files.iter().filter_map(|name| split_owner(name)) {
-            if name == dispute::FILE && !is_in_log(owner.0, owner.1) {
-                keep_spare(&disk, &prefix(owner))?;
-            }
-        }
-        for name in files {
-            match split_owner(&name) {
-                Some(((group, replica), _)) if is_in_log(group, replica) => drop(names.insert(name)),
-                Some(_) if !name.contains(OUTVOTED) => {
-                    has_removed |= remove_if_present(&disk, &name)?;
-                }
-                _ => {}
-            }
-        }
-        if has_removed {
-            disk.sync_dir()?;
-        }
+        let mut names = BTreeSet::from_iter(disk.list()?);
+        names.retain(|name| split_owner(name).is_some());
+        let deletable = names.iter().filter(|name| !name.contains(OUTVOTED));
+        let mut orphans = BTreeSet::from_iter(deletable.filter_map(|name| Some(split_owner(name)?.0)));
+        orphans.retain(|(group, replica)| !is_in_log(*group, *replica));
         let names = Mutex::new(names);
-        Ok(Arc::new(Files { disk, names }))
+        let files = Arc::new(Files { disk, names });
+        for (group, replica) in &orphans {
+            files.of(*group, *replica).clear()?;
+        }
+        if !orphans.is_empty() {
+            files.disk.sync_dir()?;
+        }
+        Ok(files)
     }
 
     pub(super) fn of(self: &Arc<Self>, group: GroupId, replica: NodeId) -> Arc<ReplicaDisk> {
@@ -89,10 +82,11 @@ impl ReplicaDisk {
         self.files.disk.for_replica(self.owner, self.clone())
     }
 
-    /// Removes all files but outvoted states, which only an operator deletes. That need not be durable, since the next
+    /// Removes all files but outvoted and diverged states, which only an operator deletes. That need not be durable, since the next
     /// start would remove them again.
     pub(super) fn clear(&self) -> io::Result<()> {
         self.keep_disputed_spare()?;
+        self.keep_diverged_state()?;
         self.list()?
             .iter()
             .filter(|name| !name.contains(OUTVOTED))
@@ -125,9 +119,33 @@ impl ReplicaDisk {
         self.sync_dir()
     }
 
+    fn is_disputed(&self) -> io::Result<bool> {
+        Ok(self.files.disk.is_disputed(Some(self.owner)) || dispute::is_recorded(self)?)
+    }
+
     fn keep_disputed_spare(&self) -> io::Result<()> {
-        if self.files.disk.is_disputed(Some(self.owner)) || dispute::is_recorded(self)? {
-            keep_spare(self, "")?;
+        if self.is_disputed()? {
+            keep_spare(self)?;
+        }
+        Ok(())
+    }
+
+    /// A state that differs from the others may be the only right one. The files that record this are left in place,
+    /// so the next start continues after a crash.
+    fn keep_diverged_state(&self) -> io::Result<()> {
+        let is_diverged = |damage: &Damage| damage.kind() == DamageKind::Diverged;
+        if !(self.is_disputed()? || Ledger::load(self)?.damage().is_some_and(is_diverged)) {
+            return Ok(());
+        }
+        for name in self.list()? {
+            let is_record = [LEDGER, dispute::FILE, STAGING].contains(&&*name);
+            if !is_record && !is_spare(&name) && !name.contains(OUTVOTED) {
+                keep_outvoted(self, &name, &name)?;
+                tracing::warn!(
+                    "keeping the diverged state of a deleted replica as `{}{OUTVOTED}N`",
+                    self.full(&name)
+                );
+            }
         }
         Ok(())
     }
@@ -194,7 +212,6 @@ impl Disk for ReplicaDisk {
 
 #[cfg(test)]
 mod tests {
-    use quorate_base::DamageKind;
     use quorate_testkit::disk::MemDisk;
 
     use super::*;
@@ -218,6 +235,28 @@ mod tests {
                 .unwrap();
             owner.clear().unwrap();
             assert!(owner.list().unwrap().is_empty());
+        }
+    }
+
+    #[test]
+    fn any_file_of_a_diverged_replica_survives_its_removal_even_after_a_crash() {
+        for (kind, kept) in [
+            (DamageKind::Diverged, &["group-1.1-table.outvoted-1"][..]),
+            (DamageKind::Corrupt, &[]),
+        ] {
+            for has_crashed in [false, true] {
+                let disk = MemDisk::of(&[("group-1.1-table".to_owned(), vec![1])].into()).shared();
+                let open =
+                    |is_in_log| Files::open(StateDisk::new(disk.clone()), move |_, _| is_in_log).unwrap();
+                let (replica, mut ledger) = (open(true).of(GroupId(1), NodeId(1)), Ledger::default());
+                ledger.open(Damage::new(kind, "injected"));
+                ledger.save(&*replica).unwrap();
+                if !has_crashed {
+                    replica.clear().unwrap();
+                }
+                open(false);
+                assert_eq!(disk.list().unwrap(), kept);
+            }
         }
     }
 

@@ -40,7 +40,7 @@ async fn a_diverged_replica_is_rebuilt() {
     hosts.rest(&[1, 0, 0]).await;
 }
 
-/// The remedy deletes the replica, so its caller must learn that the state may be the right one.
+/// The remedy replaces the replica, so its caller must learn that the state may be the right one.
 #[tokio::test]
 async fn a_replica_that_fails_as_diverged_is_diagnosed_as_diverged() {
     const HOUR: Duration = Duration::from_secs(3600);
@@ -246,6 +246,15 @@ async fn a_disputed_state_survives_a_snapshot_and_the_removal_of_its_replica() {
     hosts.network.reconnect(A);
     assert_eq!(hosts.read(A, HASHED).await, [1, 2, 3]);
 
+    // While the dispute lasts, the removal would keep the new state too.
+    eventually(|| async {
+        hosts.write(B, HASHED, 3).await;
+        !hosts
+            .files(A, HASHED)
+            .iter()
+            .any(|name| name.ends_with("disputed"))
+    })
+    .await;
     done(|| hosts.on(B).set_replicas(HASHED, ReplicaSet::new([B, C])))
         .await
         .unwrap();
@@ -260,5 +269,25 @@ async fn a_disputed_state_survives_a_snapshot_and_the_removal_of_its_replica() {
     hosts.restart(A).await;
     let files = hosts.files(A, HASHED);
     assert!(files.iter().all(|name| name.ends_with("outvoted-1")), "{files:?}");
+    assert_diverged_state_is_kept(&hosts);
+}
+
+#[tokio::test]
+async fn a_diverged_replica_keeps_its_state_when_it_is_replaced() {
+    let hosts = Hosts::start_with(&THREE, |it| it.repair_limit(0, Duration::from_secs(3600))).await;
+    hosts.faults(A).set(HASHED, Fault::Diverges);
+    done(|| hosts.on(A).create(HASHED, THREE)).await.unwrap();
+    hosts.write(B, HASHED, 1).await;
+    until(|| hosts.on(A).failure(HASHED).is_some()).await;
+    done(|| hosts.on(B).set_replicas(HASHED, ReplicaSet::new([B, C])))
+        .await
+        .unwrap();
+    until(|| {
+        hosts
+            .files(A, HASHED)
+            .iter()
+            .all(|name| name.contains("outvoted"))
+    })
+    .await;
     assert_diverged_state_is_kept(&hosts);
 }
