@@ -1,4 +1,4 @@
-//! Backup and restore for any [`StateMachine`]. A backup is a [snapshot](Handle::backup) and, optionally, the
+//! Backup and restore for any [`StateMachine`]. A backup is a [snapshot](Handle::snapshot) and, optionally, the
 //! [entries](crate::CommittedEntries::recv_sealed) after it. Both are *sealed*: they name their cluster and position,
 //! and have checksums. [`restore`] verifies them, and bootstraps a new cluster from them. The application decides
 //! where to store both; `docs/library/backup.md` has the procedure.
@@ -20,7 +20,7 @@ use crate::found::found;
 use crate::group::handle::Handle;
 use crate::host::work::catch_panic;
 use crate::machine_failure;
-use seal::{Sealer, Source, Unsealer};
+use seal::{Origin, Sealer, Source, Unsealer};
 
 /// Replay lets the state machine flush after this many entries, which bounds its memory.
 const BATCH_ENTRIES: u64 = 1024;
@@ -37,8 +37,16 @@ const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_millis(1), Durati
 /// If the state machine panics while it produces the bytes, that read and all later ones return an error.
 pub struct Snapshot {
     at: LogId,
-    /// After a panic the reader's position is unknown, so the panic replaces it.
-    reader: Result<Box<dyn SnapshotReader>, Fatal>,
+    sealed: Sealer<View>,
+}
+
+/// The bytes of [`StateMachine::snapshot`]. After a panic the reader's position is unknown, so the panic replaces it.
+pub(crate) struct View(Result<Box<dyn SnapshotReader>, Fatal>);
+
+impl View {
+    pub(crate) fn new(reader: Box<dyn SnapshotReader>) -> View {
+        View(Ok(reader))
+    }
 }
 
 impl Snapshot {
@@ -58,16 +66,22 @@ impl fmt::Debug for Snapshot {
 
 impl Read for Snapshot {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.sealed.read(buffer)
+    }
+}
+
+impl Read for View {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if buffer.is_empty() {
             return Ok(0);
         }
         let failed = |panic: &Fatal| io::Error::other(format!("cannot read the snapshot: {panic}"));
-        let reader = self.reader.as_mut().map_err(|panic| failed(panic))?;
+        let reader = self.0.as_mut().map_err(|panic| failed(panic))?;
         let chunk = match catch_panic(|| Ok(reader.read_chunk(buffer.len()))) {
             Ok(chunk) => chunk?,
             Err(panic) => {
                 let error = failed(&panic);
-                self.reader = Err(panic);
+                self.0 = Err(panic);
                 return Err(error);
             }
         };
@@ -76,7 +90,7 @@ impl Read for Snapshot {
     }
 }
 
-/// Why [`Handle::backup`] failed.
+/// Why [`Handle::snapshot`] failed.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum SnapshotError {
@@ -94,30 +108,55 @@ impl<S: StateMachine> Handle<S> {
     ///
     /// # Errors
     /// As [`read`](Handle::read), or if the state machine fails.
-    pub async fn backup(&self) -> Result<Snapshot, SnapshotError> {
-        let (at, state) = self.view().await?;
-        let sealer = Sealer::new(Source::of(self).origin(), at, state);
-        Ok(Snapshot {
-            at,
-            reader: Ok(Box::new(sealer)),
-        })
-    }
-
-    /// Like [`backup`](Handle::backup), but without a seal, in the format that [`StateMachine::restore`] takes.
-    ///
-    /// # Errors
-    /// As [`backup`](Handle::backup).
-    #[deprecated = "a restore cannot verify this snapshot or its entries: use `backup` and `CommittedEntries::recv_sealed`"]
     pub async fn snapshot(&self) -> Result<Snapshot, SnapshotError> {
-        let (at, state) = self.view().await?;
-        let reader = Ok(state);
-        Ok(Snapshot { at, reader })
-    }
-
-    async fn view(&self) -> Result<(LogId, Box<dyn SnapshotReader>), SnapshotError> {
         let opened = self.read(|machine| (machine.applied(), machine.snapshot()));
         let (at, state) = opened.await?;
-        Ok((at, state.map_err(SnapshotError::Machine)?))
+        let state = View::new(state.map_err(SnapshotError::Machine)?);
+        let sealed = Sealer::new(Source::of(self).origin(), at, state);
+        Ok(Snapshot { at, sealed })
+    }
+}
+
+/// Makes a restore accept a snapshot without a seal, as version 0.4.0 and earlier took it at the entry `at`. Nothing can
+/// tell whether its bytes were altered. A snapshot that has a seal is still verified.
+///
+/// # Errors
+/// If `stored` cannot be read.
+pub fn unverified_snapshot<R: Read>(at: LogId, mut stored: R) -> io::Result<impl Read + use<R>> {
+    let mut head = Vec::new();
+    stored
+        .by_ref()
+        .take(seal::HEADER_BYTES as u64)
+        .read_to_end(&mut head)?;
+    let is_sealed = seal::is_sealed(&head);
+    let stored = io::Cursor::new(head).chain(stored);
+    Ok(if is_sealed {
+        Unverified::Sealed(stored)
+    } else {
+        Unverified::Plain(Sealer::new(Origin::UNKNOWN, at, stored))
+    })
+}
+
+enum Unverified<R> {
+    Sealed(R),
+    Plain(Sealer<R>),
+}
+
+impl<R: Read> Read for Unverified<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Unverified::Sealed(stored) => stored.read(buffer),
+            Unverified::Plain(stored) => stored.read(buffer),
+        }
+    }
+}
+
+/// Makes [`restore`] accept the position and command of a plain [entry](crate::CommittedEntry). Nothing can tell whether
+/// it was altered or comes from another cluster. An entry that has a seal is still verified.
+pub fn unverified_entry((at, command): (LogId, Option<Bytes>)) -> (LogId, Bytes) {
+    match command {
+        Some(sealed) if seal::is_sealed(&sealed) => (at, sealed),
+        plain => (at, seal::seal_entry(Origin::UNKNOWN, at, plain.as_deref())),
     }
 }
 
@@ -128,11 +167,11 @@ impl<S: StateMachine> Handle<S> {
 /// members and the same backup, before any of them starts. The rules of [`found`] apply. With a
 /// [token](Config::token), members that were restored from different backups reject each other.
 ///
-/// A backup without seals, as version 0.4.0 and earlier took it, is restored too. Only its indexes can be checked.
+/// A backup without seals needs [`unverified_snapshot`] and [`unverified_entry`].
 ///
 /// # Errors
-/// As [`found`]. [`StartError::Machine`] if the backup cannot be read or was altered, an entry is missing or belongs
-/// to another cluster, or the state machine fails or makes nothing durable for four times [`Config::timeout`]. No node
+/// As [`found`]. [`StartError::Machine`] if the backup is unreadable, unsealed or altered, an entry is missing or
+/// foreign, or the state machine fails or makes nothing durable for four times [`Config::timeout`]. No node
 /// starts on the directory then, and the call can be repeated. If the state machine writes files without its
 /// [`Disk`], delete them first: a machine that opens with applied entries is refused.
 pub fn restore<S: StateMachine>(
@@ -140,7 +179,7 @@ pub fn restore<S: StateMachine>(
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     at: LogId,
     snapshot: impl Read,
-    entries: impl IntoIterator<Item = io::Result<(LogId, Option<Bytes>)>>,
+    entries: impl IntoIterator<Item = io::Result<(LogId, Bytes)>>,
 ) -> Result<u64, StartError> {
     let (dir, patience) = (config.data_dir.clone(), config.shutdown_timeout());
     found(config, |disk, first| {
@@ -165,7 +204,7 @@ pub fn restore<S: StateMachine>(
         machine_failure::end_batch(&mut machine)?;
         for entry in entries {
             let (at, stored) = entry?;
-            let command = following.unseal(at, stored)?;
+            let command = following.unseal(at, &stored)?;
             replay(&mut machine, at, command.as_ref())?;
             checksum = crc32c::crc32c_append(checksum, command.as_deref().unwrap_or_default());
         }

@@ -39,17 +39,15 @@ struct Backup {
 
 impl Backup {
     /// One session adds 1 before the snapshot, and 10 and 100 after it. The cluster is then lost.
-    #[expect(
-        deprecated,
-        reason = "without seals, faults reach the checks that these tests cover"
-    )]
+    /// The backup has no seals, so that faults reach the checks that these tests cover.
     async fn take() -> Backup {
         let dir = TempDir::new();
         let node = start(alone(dir.path()), typed::open::<Total>).await.unwrap();
         let mut session = within(node.0.session()).await.unwrap();
         within(session.execute(1)).await.unwrap();
-        let mut view = within(node.0.snapshot()).await.unwrap();
-        let mut subscription = node.0.committed_entries(view.at().index.next());
+        let view = node.0.read(|machine| (machine.applied(), machine.snapshot()));
+        let (at, view) = within(view).await.unwrap();
+        let mut subscription = node.0.committed_entries(at.index.next());
         let follower = tokio::spawn(async move {
             let mut entries = Vec::new();
             while let Ok(entry) = subscription.recv().await {
@@ -61,11 +59,10 @@ impl Backup {
             within(session.execute(n)).await.unwrap();
         }
         // The later commands must not show in the snapshot.
-        let mut snapshot = Vec::new();
-        view.read_to_end(&mut snapshot).unwrap();
+        let snapshot = view.unwrap().read_chunk(1 << 20).unwrap().to_vec();
         stop(node).await;
         Backup {
-            at: view.at(),
+            at,
             snapshot,
             entries: within(follower).await.unwrap(),
             session: session.id(),
@@ -73,8 +70,12 @@ impl Backup {
     }
 
     fn restore(&self, config: Config) -> Result<u64, StartError> {
-        let entries = self.entries.iter().cloned().map(Ok);
-        backup::restore(config, typed::open::<Total>, self.at, &self.snapshot[..], entries)
+        let entries = self.entries.iter().cloned().map(backup::unverified_entry).map(Ok);
+        backup::restore(config, typed::open::<Total>, self.at, self.snapshot(), entries)
+    }
+
+    fn snapshot(&self) -> impl Read {
+        backup::unverified_snapshot(self.at, &self.snapshot[..]).unwrap()
     }
 }
 
@@ -193,7 +194,7 @@ async fn a_faulty_backup_is_rejected_and_the_restore_can_be_repeated() {
     }
     let unreadable = [Err(io::Error::other("the archive is offline"))];
     let (config, open) = (alone(dir.path()), typed::open::<Total>);
-    let error = backup::restore(config, open, good.at, &good.snapshot[..], unreadable).unwrap_err();
+    let error = backup::restore(config, open, good.at, good.snapshot(), unreadable).unwrap_err();
     assert!(error.to_string().contains("offline"), "{error}");
     let error = start(alone(dir.path()), open).await.unwrap_err();
     assert!(error.to_string().contains("did not finish"), "{error}");
@@ -205,7 +206,6 @@ async fn a_faulty_backup_is_rejected_and_the_restore_can_be_repeated() {
 }
 
 #[tokio::test]
-#[expect(deprecated, reason = "the entries are made up, and have no seals")]
 async fn a_machine_with_its_own_storage_is_restored_durably_or_not_at_all() {
     let dir = TempDir::new();
     let node = start(alone(dir.path()), Sum::open).await.unwrap();
@@ -215,10 +215,8 @@ async fn a_machine_with_its_own_storage_is_restored_durably_or_not_at_all() {
         let at = snapshot.at();
         // Every second entry has no command.
         let entry = |n| {
-            Ok((
-                LogId::new(at.term.0, at.index.0 + n),
-                (n % 2 == 0).then(|| add(1)),
-            ))
+            let at = LogId::new(at.term.0, at.index.0 + n);
+            Ok(backup::unverified_entry((at, (n % 2 == 0).then(|| add(1)))))
         };
         let open = |disk| {
             let mut machine = Sum::open_eager(disk)?;
@@ -289,13 +287,13 @@ impl StateMachine for Background {
 #[test]
 fn a_restore_waits_as_long_as_a_background_flush_makes_progress() {
     let dir = TempDir::new();
-    let entries = (2..=25).map(|index| Ok((LogId::new(1, index), None)));
+    let entries = (2..=25).map(|index| Ok(backup::unverified_entry((LogId::new(1, index), None))));
     let open = |_| Ok(Background::default());
     backup::restore(
         impatient(dir.path()),
         open,
         LogId::new(1, 1),
-        io::empty(),
+        backup::unverified_snapshot(LogId::new(1, 1), io::empty()).unwrap(),
         entries,
     )
     .unwrap();

@@ -41,14 +41,14 @@ fn open(disk: std::sync::Arc<dyn Disk>) -> std::io::Result<Checkpointed<Text>> {
 struct Backup {
     at: LogId,
     snapshot: Vec<u8>,
-    entries: Vec<(LogId, Option<Bytes>)>,
+    entries: Vec<(LogId, Bytes)>,
 }
 
 impl Backup {
     /// The snapshot contains `first`, and the entries append "b" and "c".
     async fn of(node: &Node, first: &[u8]) -> Backup {
         commit(node, first).await.unwrap();
-        let (mut view, mut snapshot) = (within(node.backup()).await.unwrap(), Vec::new());
+        let (mut view, mut snapshot) = (within(node.snapshot()).await.unwrap(), Vec::new());
         view.read_to_end(&mut snapshot).unwrap();
         let (at, mut entries) = (view.at(), Vec::new());
         let mut subscription = node.committed_entries(at.index.next());
@@ -102,10 +102,10 @@ impl Backup {
     }
 }
 
-fn flip_last(entry: &mut (LogId, Option<Bytes>)) {
-    let mut bytes = entry.1.take().unwrap().to_vec();
+fn flip_last(entry: &mut (LogId, Bytes)) {
+    let mut bytes = entry.1.to_vec();
     *bytes.last_mut().unwrap() ^= 1;
-    entry.1 = Some(bytes.into());
+    entry.1 = bytes.into();
 }
 
 #[tokio::test]
@@ -119,8 +119,8 @@ async fn an_altered_backup_is_rejected() {
     good.assert_rejected(|backup| backup.snapshot.truncate(500_000), "is truncated");
     good.assert_rejected(|backup| backup.entries[1].0.term.0 += 1, "was stored as");
     good.assert_rejected(|backup| backup.at.index.0 -= 1, "was stored as");
-    good.assert_rejected(|backup| backup.entries[1].1 = None, "only one of them is sealed");
-    good.assert_rejected(|backup| backup.snapshot.clear(), "only one of them is sealed");
+    good.assert_rejected(|backup| backup.entries[1].1 = "c".into(), "has no seal");
+    good.assert_rejected(|backup| backup.snapshot.clear(), "has no seal");
 }
 
 #[tokio::test]
@@ -162,27 +162,67 @@ async fn the_backups_of_groups_are_checked_too() {
 }
 
 #[tokio::test]
-#[expect(deprecated, reason = "this is the procedure of version 0.4.0")]
-async fn a_backup_without_seals_is_still_restored() {
-    let dir = TempDir::new();
-    let node = start(alone(dir.path()), open).await.unwrap();
-    commit(&node.0, b"a").await.unwrap();
-    let (mut view, mut snapshot) = (within(node.0.snapshot()).await.unwrap(), Vec::new());
-    view.read_to_end(&mut snapshot).unwrap();
-    assert_eq!(snapshot, b"a");
-    commit(&node.0, b"b").await.unwrap();
-    let (at, mut entries) = (view.at(), Vec::new());
-    let mut subscription = node.0.committed_entries(at.index.next());
-    while subscription.next_index() <= node.0.status().applied {
-        let entry = within(subscription.recv()).await.unwrap();
-        entries.push((entry.at, entry.command));
-    }
-    drop(subscription);
-    stop(node).await;
-    let backup = Backup {
-        at,
-        snapshot,
-        entries,
+async fn a_backup_without_seals_is_restored_by_name() {
+    let unverified = |at, stored: &[u8]| {
+        let (mut reader, mut bytes) = (backup::unverified_snapshot(at, stored).unwrap(), Vec::new());
+        reader.read_to_end(&mut bytes).unwrap();
+        bytes
     };
-    assert_eq!(backup.restored_text().await, b"ab");
+    // Version 0.4.0 stored the bytes of the state, and the plain commands.
+    let (at, entries) = (
+        LogId::new(1, 2),
+        [(LogId::new(1, 3), Some("b".into())), (LogId::new(2, 4), None)],
+    );
+    for state in [Vec::new(), vec![b'a'], vec![b'a'; 600_000]] {
+        let backup = Backup {
+            at,
+            snapshot: unverified(at, &state),
+            entries: entries.clone().map(backup::unverified_entry).into(),
+        };
+        assert!(backup.restored_text().await == [&state[..], b"b"].concat());
+    }
+
+    let mut sealed = Backup::of_cluster(CLUSTER, b"a").await;
+    assert_eq!(unverified(sealed.at, &sealed.snapshot), sealed.snapshot);
+    let (at, bytes) = sealed.entries.pop().unwrap();
+    assert_eq!(backup::unverified_entry((at, Some(bytes.clone()))), (at, bytes));
+    sealed
+        .entries
+        .push(backup::unverified_entry((at, Some("z".into()))));
+    assert_eq!(sealed.restored_text().await, b"abz");
+}
+
+#[tokio::test]
+async fn a_backup_without_seals_is_refused_by_default() {
+    let good = Backup::of_cluster(CLUSTER, b"a").await;
+    for snapshot in [&b""[..], b"a"] {
+        let change =
+            |backup: &mut Backup| (backup.snapshot, backup.entries) = (snapshot.to_vec(), Vec::new());
+        good.assert_rejected(change, "has no seal");
+    }
+}
+
+/// The only host of cluster 7, with the group 1.
+async fn host(dir: &TempDir) -> (quorate::Groups<Checkpointed<Text>>, quorate::Running) {
+    let builder = Builder::new(NodeId(1), 7, dir.path()).member(NodeId(1), "127.0.0.1:0");
+    let (groups, running) = within(builder.start_groups(|_, disk| open(disk))).await.unwrap();
+    within(groups.create(GroupId(1), [NodeId(1)])).await.unwrap();
+    within(groups.finalize_upgrade()).await.unwrap();
+    (groups, running)
+}
+
+#[tokio::test]
+async fn entries_of_another_clusters_group_are_rejected_even_if_all_ids_are_the_same() {
+    let mut backups = Vec::new();
+    for first in [b"a", b"x"] {
+        let dir = TempDir::new();
+        let (groups, running) = host(&dir).await;
+        backups.push(Backup::of(&within(groups.wait_for(GroupId(1))).await.unwrap(), first).await);
+        within(groups.shutdown()).await;
+        within(running).await.unwrap();
+    }
+    backups[0].assert_rejected(
+        |backup| backup.entries.clone_from(&backups[1].entries),
+        "belongs to",
+    );
 }

@@ -179,8 +179,9 @@ async fn damage_in_a_commit_is_repaired_and_not_acknowledged() {
 }
 
 /// A state without sessions or rows.
-fn empty_snapshot() -> io::Cursor<Vec<u8>> {
-    io::Cursor::new(Sessions::new(Database::default()).save())
+fn empty_snapshot() -> impl io::Read {
+    let state = io::Cursor::new(Sessions::new(Database::default()).save());
+    backup::unverified_snapshot(LogId::new(1, 1), state).unwrap()
 }
 
 #[tokio::test]
@@ -221,7 +222,8 @@ fn a_failure_ends_the_restore_of_a_backup() {
         } else {
             engine.fail_next_commit(broken());
         }
-        let entries = (2..=last).map(|index| Ok((LogId::new(1, index), Some(write()))));
+        let entries =
+            (2..=last).map(|index| Ok(backup::unverified_entry((LogId::new(1, index), Some(write())))));
         let (config, open) = (alone(dir.path()), |disk| engine.open(disk));
         let error = backup::restore(config, open, LogId::new(1, 1), empty_snapshot(), entries).unwrap_err();
         assert!(error.to_string().contains("the engine is broken"), "{error}");

@@ -287,7 +287,7 @@ async fn reading_a_snapshot_of_an_unreadable_state_is_an_error() {
     let (node, running) = start_alone::<Careless>(dir.path()).await.unwrap();
     let mut session = within(node.session()).await.unwrap();
     within(session.execute(Mistake::UnreadableState)).await.unwrap();
-    let mut snapshot = within(node.backup()).await.unwrap();
+    let mut snapshot = within(node.snapshot()).await.unwrap();
     for _ in 0..2 {
         let error = snapshot.read_to_end(&mut Vec::new()).unwrap_err().to_string();
         assert!(error.contains("cannot be saved and loaded again"), "{error}");
@@ -403,7 +403,7 @@ async fn each_of_many_groups_has_its_own_commands_entries_and_failure() {
         within(groups.create(GroupId(n), [NodeId(1)])).await.unwrap();
         let group = within(groups.wait_for(GroupId(n))).await.unwrap();
         let mut session = within(group.session()).await.unwrap();
-        let snapshot = within(group.backup()).await.unwrap();
+        let snapshot = within(group.snapshot()).await.unwrap();
         let mut entries = group.committed_entries(snapshot.at().index.next());
         assert_eq!(within(group.execute(v1::deposit(n))).await, Ok(Ok(n)));
         let expected = typed::encode_command::<v1::Bank>(&v1::deposit(n)).unwrap();
@@ -477,7 +477,7 @@ async fn a_state_that_would_change_is_not_saved_and_stops_nothing() {
     let is_intact = within(node.0.read(|state| state.kept == Some(Inner(None)))).await;
     assert_eq!(is_intact, Ok(true));
     within(node.0.checkpoint()).await.unwrap_err();
-    let mut snapshot = within(node.0.backup()).await.unwrap();
+    let mut snapshot = within(node.0.snapshot()).await.unwrap();
     let error = snapshot.read_to_end(&mut Vec::new()).unwrap_err().to_string();
     assert!(error.contains("a different value"), "{error}");
 

@@ -7,15 +7,15 @@
 //! | Snapshot | The header; frames, of which only the last is empty |
 //! | Frame | A length (u32); that many bytes of the state; the CRC32C of the header and of all lengths and bytes so far (u32) |
 //!
-//! Frames keep unverified bytes from reaching the state machine. Version 0.4.0 and earlier had no seals, so a backup
-//! without the magic bytes is passed through.
+//! Frames keep unverified bytes from reaching the state machine. A seal that was added after the fact has the cluster ID
+//! and history ID 0, and the group ID `u64::MAX`.
 
 use std::fmt;
 use std::io::{self, Cursor, Read};
 
 use bytes::{Buf, BufMut, Bytes};
 use crc32c::{crc32c, crc32c_append};
-use quorate_base::{GroupId, LogId, SnapshotReader, StateMachine};
+use quorate_base::{GroupId, LogId, StateMachine};
 use quorate_node::history::History;
 use thiserror::Error;
 use tokio::sync::watch;
@@ -24,7 +24,7 @@ use crate::group::handle::Handle;
 
 /// The last byte is the format's version.
 const MAGIC: [u8; 16] = *b"\x89QUORATE\xb5SEAL\x9c\x1a\x01";
-const HEADER_BYTES: usize = MAGIC.len() + 5 * 8 + 1;
+pub(super) const HEADER_BYTES: usize = MAGIC.len() + 5 * 8 + 1;
 const MAX_FRAME_BYTES: usize = 256 << 10;
 
 /// Why a backup is rejected.
@@ -43,10 +43,10 @@ enum Flaw {
         expected: Origin,
     },
     #[error(
-        "the backup's snapshot and its {0} do not belong together, because only one of them is sealed. \
-         `Handle::backup` needs entries from `recv_sealed`, and `Handle::snapshot` those from `recv`"
+        "the backup's {0} has no seal, so it cannot be verified. If it is from version 0.4.0 or earlier and you trust \
+         it, pass it through `backup::unverified_snapshot` or `backup::unverified_entry`"
     )]
-    Mixed(Part),
+    Unsealed(Part),
 }
 
 impl From<Flaw> for io::Error {
@@ -74,14 +74,27 @@ impl fmt::Display for Part {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Origin {
     cluster: u64,
-    /// Tells apart clusters with the same ID. A member may not know it yet, and one of many groups has none.
+    /// Tells apart clusters with the same ID. A member may not know it yet. Many groups have that of their hosts.
     history: Option<u64>,
     group: GroupId,
 }
 
 impl Origin {
+    /// Agrees with every other origin. No group has this ID.
+    pub(crate) const UNKNOWN: Origin = Origin {
+        cluster: 0,
+        history: None,
+        group: GroupId(u64::MAX),
+    };
+
     /// What both say about their log, unless they contradict each other.
     fn merge(self, other: Origin) -> Option<Origin> {
+        if self == Origin::UNKNOWN {
+            return Some(other);
+        }
+        if other == Origin::UNKNOWN {
+            return Some(self);
+        }
         let history = self.history.or(other.history);
         let is_same = (self.cluster, self.group) == (other.cluster, other.group)
             && (other.history.is_none() || other.history == history);
@@ -109,13 +122,14 @@ pub(crate) struct Source {
 impl Source {
     pub(crate) fn of<S: StateMachine>(handle: &Handle<S>) -> Source {
         let shared = handle.shared();
+        let (group, history) = match &shared.hosting {
+            Some(hosting) => (hosting.group, hosting.history.clone()),
+            None => (GroupId::ZERO, shared.repair.history.subscribe()),
+        };
         Source {
             cluster: shared.status.borrow().cluster,
-            history: shared.repair.history.subscribe(),
-            group: shared
-                .hosting
-                .as_ref()
-                .map_or(GroupId::ZERO, |hosting| hosting.group),
+            history,
+            group,
         }
     }
 
@@ -176,8 +190,8 @@ impl Header {
     }
 }
 
-/// Either half of the magic bytes is enough, so that damage to them does not turn the checks off.
-fn is_sealed(bytes: &[u8]) -> bool {
+/// Either half of the magic bytes is enough, so that damage to them is not mistaken for a missing seal.
+pub(super) fn is_sealed(bytes: &[u8]) -> bool {
     let halves = bytes.chunks(MAGIC.len() / 2);
     halves.zip(MAGIC.chunks(MAGIC.len() / 2)).any(|(a, b)| a == b)
 }
@@ -191,51 +205,49 @@ pub(crate) fn seal_entry(origin: Origin, at: LogId, command: Option<&[u8]>) -> B
 }
 
 /// Seals a state machine's snapshot while it is read.
-pub(super) struct Sealer {
+pub(crate) struct Sealer<R> {
     /// `None` after its end.
-    state: Option<Box<dyn SnapshotReader>>,
-    unread: Bytes,
+    state: Option<R>,
+    unread: Cursor<Vec<u8>>,
     checksum: u32,
 }
 
-impl Sealer {
-    pub(super) fn new(origin: Origin, at: LogId, state: Box<dyn SnapshotReader>) -> Sealer {
+impl<R: Read> Sealer<R> {
+    pub(crate) fn new(origin: Origin, at: LogId, state: R) -> Sealer<R> {
         let kind = Kind::Snapshot;
         let header = Header { origin, at, kind }.encode();
         Sealer {
             state: Some(state),
             checksum: crc32c(&header),
-            unread: header.into(),
+            unread: Cursor::new(header),
         }
     }
 }
 
-impl SnapshotReader for Sealer {
-    fn read_chunk(&mut self, max: usize) -> io::Result<Bytes> {
-        if self.unread.is_empty()
+impl<R: Read> Read for Sealer<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if !self.unread.has_remaining()
             && let Some(state) = &mut self.state
         {
-            let chunk = state.read_chunk(MAX_FRAME_BYTES)?;
-            assert!(chunk.len() <= MAX_FRAME_BYTES, "`read_chunk` exceeds its limit");
-            let mut frame = Vec::with_capacity(chunk.len() + 8);
-            frame.put_u32_le(chunk.len() as u32);
-            frame.extend_from_slice(&chunk);
+            let mut frame = vec![0; 4 + MAX_FRAME_BYTES];
+            let count = state.read(&mut frame[4..])?;
+            frame.truncate(4 + count);
+            frame[..4].copy_from_slice(&(count as u32).to_le_bytes());
             self.checksum = crc32c_append(self.checksum, &frame);
             frame.put_u32_le(self.checksum);
-            self.unread = frame.into();
-            if chunk.is_empty() {
+            self.unread = Cursor::new(frame);
+            if count == 0 {
                 self.state = None;
             }
         }
-        Ok(self.unread.split_to(max.min(self.unread.len())))
+        self.unread.read(buffer)
     }
 }
 
 /// Reads the state from a stored snapshot. Only [`finish`](Unsealer::finish) shows that it was complete.
 pub(crate) struct Unsealer<R> {
     stored: R,
-    /// `None` if the snapshot is not sealed.
-    origin: Option<Origin>,
+    origin: Origin,
     unread: Cursor<Vec<u8>>,
     checksum: u32,
     progress: Progress,
@@ -254,32 +266,29 @@ impl<R: Read> Unsealer<R> {
     pub(crate) fn open(mut stored: R, at: LogId) -> io::Result<Unsealer<R>> {
         let mut head = Vec::new();
         stored.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut head)?;
-        let header = is_sealed(&head).then(|| Header::decode(&head));
+        if !is_sealed(&head) {
+            return Err(Flaw::Unsealed(Part::Snapshot).into());
+        }
+        let header = Header::decode(&head).filter(|header| header.kind == Kind::Snapshot);
+        let header = header.ok_or(Flaw::Corrupt(Part::Snapshot))?;
         let mut snapshot = Unsealer {
             stored,
-            origin: None,
+            origin: header.origin,
             checksum: crc32c(&head),
-            unread: Cursor::new(head),
+            unread: Cursor::default(),
             progress: Progress::Reading,
         };
-        if let Some(header) = header {
-            let header = header.filter(|header| header.kind == Kind::Snapshot);
-            let header = header.ok_or(Flaw::Corrupt(Part::Snapshot))?;
-            // The first frame's checksum covers the header.
-            snapshot.next_frame()?;
-            header.check_position(Part::Snapshot, at)?;
-            snapshot.origin = Some(header.origin);
-        }
+        // The first frame's checksum covers the header.
+        snapshot.next_frame()?;
+        header.check_position(Part::Snapshot, at)?;
         Ok(snapshot)
     }
 
     /// Verifies what the state machine has not read. The result checks the entries that follow.
     pub(crate) fn finish(mut self) -> io::Result<Entries> {
-        if self.origin.is_some() {
-            io::copy(&mut self, &mut io::sink())?;
-            if io::copy(&mut self.stored.take(1), &mut io::sink())? > 0 {
-                return Err(Flaw::Corrupt(Part::Snapshot).into());
-            }
+        io::copy(&mut self, &mut io::sink())?;
+        if io::copy(&mut self.stored.take(1), &mut io::sink())? > 0 {
+            return Err(Flaw::Corrupt(Part::Snapshot).into());
         }
         Ok(Entries(self.origin))
     }
@@ -321,7 +330,6 @@ impl<R: Read> Read for Unsealer<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if !self.unread.has_remaining() {
             match self.progress {
-                _ if self.origin.is_none() => return self.stored.read(buffer),
                 Progress::Reading => self.next_frame()?,
                 Progress::Ended => {}
                 Progress::Failed => return Err(Flaw::Corrupt(Part::Snapshot).into()),
@@ -331,18 +339,16 @@ impl<R: Read> Read for Unsealer<R> {
     }
 }
 
-/// Checks the entries after a snapshot. It has the origin of all that precedes them, if that is sealed.
-pub(crate) struct Entries(Option<Origin>);
+/// Checks the entries after a snapshot. It has the origin of all that precedes them.
+pub(crate) struct Entries(Origin);
 
 impl Entries {
     /// The command of the stored entry `at`.
-    pub(super) fn unseal(&mut self, at: LogId, stored: Option<Bytes>) -> io::Result<Option<Bytes>> {
-        let part = Part::Entry(at);
-        let (expected, bytes) = match (self.0, stored.as_ref().filter(|bytes| is_sealed(bytes))) {
-            (Some(expected), Some(bytes)) => (expected, bytes),
-            (None, None) => return Ok(stored),
-            _ => return Err(Flaw::Mixed(part).into()),
-        };
+    pub(super) fn unseal(&mut self, at: LogId, bytes: &Bytes) -> io::Result<Option<Bytes>> {
+        let (part, expected) = (Part::Entry(at), self.0);
+        if !is_sealed(bytes) {
+            return Err(Flaw::Unsealed(part).into());
+        }
         let (content, header) = bytes
             .split_last_chunk()
             .filter(|(content, checksum)| crc32c(content) == u32::from_le_bytes(**checksum))
@@ -350,11 +356,11 @@ impl Entries {
             .filter(|(_, header)| header.kind != Kind::Snapshot)
             .ok_or(Flaw::Corrupt(part))?;
         let found = header.origin;
-        self.0 = Some(expected.merge(found).ok_or(Flaw::Foreign {
+        self.0 = expected.merge(found).ok_or(Flaw::Foreign {
             part,
             found,
             expected,
-        })?);
+        })?;
         header.check_position(part, at)?;
         Ok((header.kind == Kind::Command).then(|| bytes.slice(HEADER_BYTES..content.len())))
     }
@@ -374,18 +380,11 @@ mod tests {
         LogId::new(4, 5)
     }
 
-    struct Chunks(std::vec::IntoIter<&'static str>);
-
-    impl SnapshotReader for Chunks {
-        fn read_chunk(&mut self, _: usize) -> io::Result<Bytes> {
-            Ok(self.0.next().unwrap_or_default().into())
-        }
-    }
-
     fn sealed_snapshot() -> Vec<u8> {
-        let mut sealer = Sealer::new(ORIGIN, at(), Box::new(Chunks(vec!["ab", "c"].into_iter())));
-        let chunks = std::iter::repeat_with(|| sealer.read_chunk(5).unwrap());
-        chunks.take_while(|chunk| !chunk.is_empty()).flatten().collect()
+        let mut bytes = Vec::new();
+        let mut sealer = Sealer::new(ORIGIN, at(), Read::chain(&b"ab"[..], &b"c"[..]));
+        sealer.read_to_end(&mut bytes).unwrap();
+        bytes
     }
 
     /// Like a state machine that reads only a part, and ignores errors.
@@ -395,14 +394,14 @@ mod tests {
         snapshot.finish()
     }
 
-    /// Every flipped bit, every truncation that leaves half of the magic bytes, and an extension.
+    /// Every flipped bit, every truncation, and an extension.
     fn alterations(good: &[u8]) -> impl Iterator<Item = Vec<u8>> {
         let flip = move |bit: usize| {
             let mut bytes = good.to_vec();
             bytes[bit / 8] ^= 1 << (bit % 8);
             bytes
         };
-        let truncations = (MAGIC.len() / 2..good.len()).map(move |len| good[..len].to_vec());
+        let truncations = (0..good.len()).map(move |len| good[..len].to_vec());
         let flips = (0..good.len() * 8).map(flip);
         flips.chain(truncations).chain([[good, &[0]].concat()])
     }
@@ -416,7 +415,7 @@ mod tests {
             let mut bytes = [&header(kind)[..], command.unwrap_or_default().as_bytes()].concat();
             bytes.extend(crc32c(&bytes).to_le_bytes());
             assert_eq!(seal_entry(ORIGIN, at(), command.map(str::as_bytes)), bytes);
-            let unsealed = Entries(Some(ORIGIN)).unseal(at(), Some(bytes.into()));
+            let unsealed = Entries(ORIGIN).unseal(at(), &bytes.into());
             assert_eq!(unsealed.unwrap(), command.map(Bytes::from));
         }
 
@@ -433,12 +432,12 @@ mod tests {
     #[test]
     fn every_alteration_is_detected() {
         let snapshot = sealed_snapshot();
-        assert_eq!(skim(&snapshot).unwrap().0, Some(ORIGIN));
+        assert_eq!(skim(&snapshot).unwrap().0, ORIGIN);
         for altered in alterations(&snapshot) {
             assert!(skim(&altered).is_err(), "{altered:x?}");
         }
         for altered in alterations(&seal_entry(ORIGIN, at(), Some(b"put"))) {
-            let unsealed = Entries(Some(ORIGIN)).unseal(at(), Some(altered.into()));
+            let unsealed = Entries(ORIGIN).unseal(at(), &altered.into());
             assert!(unsealed.is_err(), "{unsealed:?}");
         }
     }
@@ -446,19 +445,10 @@ mod tests {
     #[test]
     fn the_first_known_history_binds_the_later_entries() {
         let origin = |history| Origin { history, ..ORIGIN };
-        let mut entries = Entries(Some(origin(None)));
+        let mut entries = Entries(origin(None));
         for (history, is_accepted) in [(None, true), (Some(7), true), (None, true), (Some(8), false)] {
             let entry = seal_entry(origin(history), at(), None);
-            assert_eq!(entries.unseal(at(), Some(entry)).is_ok(), is_accepted);
-        }
-    }
-
-    #[test]
-    fn a_snapshot_without_a_seal_is_passed_through() {
-        for len in [0, 1, HEADER_BYTES, HEADER_BYTES + 1] {
-            let state = "x".repeat(len);
-            let snapshot = Unsealer::open(state.as_bytes(), at()).unwrap();
-            assert_eq!(io::read_to_string(snapshot).unwrap(), state);
+            assert_eq!(entries.unseal(at(), &entry).is_ok(), is_accepted);
         }
     }
 }

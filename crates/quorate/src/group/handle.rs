@@ -70,6 +70,8 @@ pub(crate) struct Hosting {
     pub share: Arc<Share>,
     /// The committed feature level of the hosts.
     pub level: Arc<AtomicU32>,
+    /// The history of the hosts' own log.
+    pub history: watch::Receiver<quorate_node::history::History>,
     pub is_blocked: AtomicBool,
     /// The last entry that the log has dropped.
     pub log_base: AtomicU64,

@@ -27,7 +27,7 @@ type Fetch =
 #[non_exhaustive]
 pub enum SubscriptionError {
     /// The next entry was compacted, or this node received a snapshot in its place. Continue from a
-    /// [snapshot](Handle::backup), or on a member that still has the entry.
+    /// [snapshot](Handle::snapshot), or on a member that still has the entry.
     #[error("the entry is compacted: the log starts at entry {first}")]
     Compacted {
         /// The first entry in the log.
@@ -95,13 +95,13 @@ impl CommittedEntries {
     }
 
     /// Like [`recv`](CommittedEntries::recv), for a backup. Returns the entry in the form that
-    /// [`restore`](crate::backup::restore) takes: its position, and sealed bytes, which are never `None`.
+    /// [`restore`](crate::backup::restore) takes: its position, and its sealed bytes.
     ///
     /// # Errors
     /// As [`recv`](CommittedEntries::recv).
-    pub async fn recv_sealed(&mut self) -> Result<(LogId, Option<Bytes>), SubscriptionError> {
+    pub async fn recv_sealed(&mut self) -> Result<(LogId, Bytes), SubscriptionError> {
         let CommittedEntry { at, command, .. } = self.recv().await?;
-        Ok((at, Some(seal_entry(self.source.origin(), at, command.as_deref()))))
+        Ok((at, seal_entry(self.source.origin(), at, command.as_deref())))
     }
 
     /// The polling form of [`recv`](CommittedEntries::recv), for implementing a `Stream`.

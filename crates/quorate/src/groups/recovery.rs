@@ -166,14 +166,15 @@ impl<S: StateMachine> Groups<S> {
         self.finish_recovery(result, version, false, hosts).await
     }
 
-    /// Gives a group the state of a [snapshot](crate::Handle::backup) of the entry `at`, and returns when it has these
+    /// Gives a group the state of a [snapshot](crate::Handle::snapshot) of the entry `at`, and returns when it has these
     /// replicas. The group may have lost its majority, have been removed, or be unknown to this cluster. **All of its
     /// replicas are discarded**, after the snapshot has been loaded on this host.
     ///
     /// If this host stops meanwhile, the group may be left without a state. Repeat the call then.
     ///
     /// # Errors
-    /// [`GroupError::Snapshot`] if the snapshot is corrupt or cannot be loaded. Otherwise as [`recover`](Groups::recover).
+    /// [`GroupError::Snapshot`] if the snapshot is corrupt, [has no seal](crate::backup::unverified_snapshot) or cannot
+    /// be loaded. Otherwise as [`recover`](Groups::recover).
     pub async fn restore(
         &self,
         group: GroupId,

@@ -9,8 +9,9 @@ use quorate_base::{Damage, DamageKind, Disk, GroupId, Index, NodeId, StateMachin
 use quorate_node::displaced::Disposal;
 use quorate_node::event::MachineOp;
 use quorate_node::groups::{Hosted, Label};
+use quorate_node::history::History;
 use quorate_node::{Boot, BootError, Node};
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::catalog::SharedCatalog;
@@ -61,6 +62,8 @@ pub(super) struct Host<S: StateMachine> {
     pub pool: Arc<Pool>,
     /// The committed feature level of group 0.
     pub level: Arc<AtomicU32>,
+    /// The history of group 0, which identifies the cluster in backups.
+    pub history: watch::Receiver<History>,
     pub restores: Restores,
     pub snapshots: Arc<Semaphore>,
     pub executor: Spawner,
@@ -370,6 +373,7 @@ impl<S: StateMachine> Host<S> {
             group,
             share: self.router.budget.share(),
             level: self.level.clone(),
+            history: self.history.clone(),
             is_blocked: false.into(),
             log_base: node.raft().log().base().last.index.0.into(),
             is_superseded: false.into(),

@@ -119,6 +119,7 @@ pub(crate) async fn start<S: StateMachine>(
         files,
         pool: pool.clone(),
         level: shared.level.clone(),
+        history: shared.repair.history.subscribe(),
         restores: Default::default(),
         snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
         executor: executor.clone(),

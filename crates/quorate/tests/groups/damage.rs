@@ -198,7 +198,7 @@ async fn a_group_whose_replicas_are_all_damaged_is_restored() {
     hosts.create(1, &[A, B]).await;
     hosts.write(A, G1, 1).await;
     let replica = hosts.replica(A, G1).await;
-    let snapshot = repeat(|| replica.backup(), |_| true).await.unwrap();
+    let snapshot = repeat(|| replica.snapshot(), |_| true).await.unwrap();
     // Both at once, or the first would be rebuilt from the second.
     for replica in [replica, hosts.replica(B, G1).await] {
         replica.report_damage(Damage::new(DamageKind::Corrupt, "injected"));

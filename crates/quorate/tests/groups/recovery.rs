@@ -19,7 +19,7 @@ fn is_early(error: &GroupError) -> bool {
 
 async fn snapshot(hosts: &Hosts, host: NodeId) -> (LogId, Cursor<Vec<u8>>) {
     let replica = hosts.replica(host, G1).await;
-    let (mut snapshot, mut bytes) = (repeat(|| replica.backup(), |_| true).await.unwrap(), Vec::new());
+    let (mut snapshot, mut bytes) = (repeat(|| replica.snapshot(), |_| true).await.unwrap(), Vec::new());
     snapshot.read_to_end(&mut bytes).unwrap();
     (snapshot.at(), Cursor::new(bytes))
 }
