@@ -10,6 +10,7 @@
 //! | `NAME.displaced` | The old state between two renames. After a crash it is put back, or becomes the spare. |
 //! | `NAME.spare` | No independent copy has confirmed the state that replaced it. It is empty if there was no state. |
 //! | `NAME.outvoted-N` | Only an operator deletes it. |
+//! | `snapshot-TERM-INDEX.outvoted-N` | The same for a machine with other files: its sealed snapshot of that entry. |
 //! | `wal-N.kept`, `wal-N.spare` | A segment from before a recovery, rejoin or repair, or an empty placeholder for it. |
 //!
 //! Earlier releases ignore the first two. If they find no state, they restore the snapshot that is still staged.
@@ -17,13 +18,13 @@
 mod disk;
 
 use std::collections::BTreeSet;
-use std::io;
+use std::io::{self, Read};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::disk::{is_full, keep_outvoted};
-use quorate_base::{Disk, LogId, StateMachine};
+use quorate_base::{Damage, Disk, LogId, StateMachine};
 use quorate_env::fs;
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
@@ -31,6 +32,8 @@ use quorate_node::history::HistoryFile;
 use super::files::{SET_ASIDE, SPARE_SEGMENT, is_held_segment, is_segment};
 use super::flush::{Flush, flush, flush_disputed};
 use super::placeholders::{self, Placeholders};
+use crate::backup::View;
+use crate::backup::seal::{Origin, Sealer};
 use crate::error::StartError;
 use crate::groups::dispute;
 use crate::groups::files::{Owner, prefix, split_owner};
@@ -201,6 +204,9 @@ impl StateDisk {
                 flushed => flushed.permits_restore()?,
             }
         }
+        if !is_damaged && self.keeps(disposal) {
+            self.keep_snapshot(machine)?;
+        }
         let outgoing = if machine.applied() == LogId::ZERO {
             Outgoing::Blank
         } else {
@@ -209,6 +215,40 @@ impl StateDisk {
         let earlier = self.outgoing().replace(outgoing);
         assert!(earlier.is_none(), "one replacement runs at a time");
         Ok(Replacement(self))
+    }
+
+    /// Saves a disputed state whose files are unknown, so that its replacement may overwrite them. Returns whether it did.
+    pub(crate) fn keep_snapshot(&self, machine: &impl StateMachine) -> io::Result<bool> {
+        const STAGING: &str = "quorate-outvoted.new";
+        let (at, files) = (machine.applied(), self.disk.list()?);
+        let is_known = |names: &Names| has(&files, names.current) || has(&files, names.damaged);
+        if at == LogId::ZERO || self.own.uses_checkpoint.load(SeqCst) || STATES.iter().any(is_known) {
+            return Ok(false);
+        }
+        let name = format!("snapshot-{}-{}", at.term.0, at.index.0);
+        let save = || {
+            let mut sealed = Sealer::new(Origin::UNKNOWN, at, View::new(machine.snapshot()?));
+            let (file, mut chunk, mut len) = (self.open(STAGING, true)?, vec![0; 256 << 10], 0);
+            file.set_len(0)?;
+            while let count @ 1.. = sealed.read(&mut chunk)? {
+                file.write_at(len, &chunk[..count])?;
+                len += count as u64;
+            }
+            file.sync()?;
+            keep_outvoted(self, STAGING, &name)
+        };
+        if let Err(error) = save() {
+            remove_if_present(self, STAGING)?;
+            if Damage::of(&error).is_none() {
+                return Err(error);
+            }
+            tracing::error!(%error, "cannot keep the replaced state, which is damaged");
+            return Ok(false);
+        }
+        tracing::warn!(
+            "keeping the replaced state as `{name}.outvoted-N`: it may have writes that the cluster lacks"
+        );
+        Ok(true)
     }
 
     /// Renames the complete file `new` to the state's file. After an error this may be repeated.

@@ -180,7 +180,7 @@ async fn carry_out<S: StateMachine>(
         } => {
             if let Some(repair) = repair {
                 // The machine holds on to its damaged state until the repair has ended.
-                return rebuild(machine, at, repair, disposal == Disposal::Keep, disk);
+                return rebuild(machine, at, repair, disposal == Disposal::Keep, disk, is_damaged);
             }
             let restore = async {
                 if disk.is_replica() && disposal == Disposal::Keep {
@@ -190,7 +190,8 @@ async fn carry_out<S: StateMachine>(
                         if is_damaged.load(SeqCst) {
                             return Ok(());
                         }
-                        flush_disputed(&mut *machine).permits_restore()
+                        flush_disputed(&mut *machine).permits_restore()?;
+                        disk.keep_snapshot(&*machine).map(drop)
                     })
                     .await?;
                     return staging::restore(disk, |staged| restore_and_keep(&mut *machine, at, staged));
@@ -319,11 +320,16 @@ fn rebuild<S: StateMachine>(
     Rebuild { level, expected }: Rebuild,
     keeps_damaged: bool,
     disk: &StateDisk,
+    is_damaged: &AtomicBool,
 ) -> Flushed<S> {
     // On a full disk the node gets the machine back, so that it reports that and frees the staging file.
     let rebuilt = staging::restore(disk, |staged| {
         if keeps_damaged && disk.is_replica() {
             disk.settle(Disposal::Keep)?;
+        }
+        if keeps_damaged && !is_damaged.load(SeqCst) && disk.keep_snapshot(&*machine)? {
+            // If this attempt fails, the next one must not read what it has left of the state.
+            is_damaged.store(true, SeqCst);
         }
         // A machine keeps one copy at a time, and one that an earlier repair has left would take the place of this one.
         if keeps_damaged {

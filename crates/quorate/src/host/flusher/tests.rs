@@ -341,3 +341,64 @@ fn a_machine_that_reports_a_failure_is_not_flushed() {
     assert!(matches!(flush_disputed(&mut *machine), Flush::Failed(_)));
     assert_eq!(machine.durable().0, 0);
 }
+
+/// A machine with its own storage and the default `rebuild`, which overwrites its state.
+struct Overwrites(LogId, Vec<u8>);
+
+impl StateMachine for Overwrites {
+    type Output = ();
+
+    fn apply(&mut self, _: LogId, _: &Bytes) {}
+
+    fn skip(&mut self, _: LogId) {}
+
+    fn applied(&self) -> LogId {
+        self.0
+    }
+
+    fn durable(&self) -> quorate_base::Index {
+        self.0.index
+    }
+
+    fn state_hash(&self) -> Option<u64> {
+        Some(7)
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn quorate_base::SnapshotReader>> {
+        Checkpointed::open(MemDisk::default().shared(), Last(self.1.clone()))?.snapshot()
+    }
+
+    fn restore(&mut self, at: LogId, _: &mut dyn io::Read) -> io::Result<()> {
+        *self = Overwrites(at, Vec::new());
+        Ok(())
+    }
+}
+
+#[tokio::test]
+async fn an_outvoted_state_in_the_machines_own_storage_is_kept_as_a_snapshot() {
+    for (is_replica, is_repair) in [(false, false), (false, true), (true, false), (true, true)] {
+        for disposal in [Disposal::Keep, Disposal::Spare] {
+            let medium = MemDisk::default();
+            let mut disk = StateDisk::new(medium.shared());
+            if is_replica {
+                disk = disk.for_replica((GroupId(1), NodeId(1)), Arc::new(disk.clone()));
+            }
+            stage_snapshot(medium.shared());
+            let (level, expected) = (1, 7);
+            let op = FlushOp::Replace {
+                machine: Box::new(Overwrites(LogId::new(1, 5), b"outvoted".to_vec())),
+                at: LogId::new(1, 7),
+                disposal,
+                repair: is_repair.then_some(Rebuild { level, expected }),
+            };
+            let done = carry_out(op, &disk, &Weak::new(), &false.into()).await;
+            assert!(matches!(done, Flushed::Restored { .. } | Flushed::Rebuilt { .. }));
+            let kept = medium.files().remove("snapshot-1-5.outvoted-1").map(|bytes| {
+                let state = crate::backup::seal::Unsealer::open(&bytes[..], LogId::new(1, 5));
+                io::read_to_string(state.unwrap()).unwrap()
+            });
+            let expected = (disposal == Disposal::Keep).then_some("outvoted");
+            assert_eq!(kept.as_deref(), expected, "{is_replica}, {is_repair}");
+        }
+    }
+}
