@@ -22,6 +22,9 @@ use crate::host::work::catch_panic;
 use crate::machine_failure;
 use seal::{Origin, Sealer, Source, Unsealer};
 
+/// A restore skips this many indexes, since the lost cluster may have given some of them to clients.
+const SKIPPED_INDEXES: u64 = 1_000_000_000;
+
 /// Replay lets the state machine flush after this many entries, which bounds its memory.
 const BATCH_ENTRIES: u64 = 1024;
 
@@ -167,6 +170,9 @@ pub fn unverified_entry((at, command): (LogId, Option<Bytes>)) -> (LogId, Bytes)
 /// members and the same backup, before any of them starts. The rules of [`found`] apply. With a
 /// [token](Config::token), members that were restored from different backups reject each other.
 ///
+/// The new log begins 1,000,000,000 indexes after the last entry, so that no index of a lost entry is used again. The
+/// state machine gets one call of [`skip`](StateMachine::skip) for all of them.
+///
 /// A backup without seals needs [`unverified_snapshot`] and [`unverified_entry`].
 ///
 /// # Errors
@@ -208,10 +214,26 @@ pub fn restore<S: StateMachine>(
             replay(&mut machine, at, command.as_ref())?;
             checksum = crc32c::crc32c_append(checksum, command.as_deref().unwrap_or_default());
         }
+        let last = skip_lost_indexes(&mut machine)?;
         flush(&mut machine, patience)?;
-        let last = machine.applied();
         Ok((last, last.index.0 << 32 | u64::from(checksum)))
     })
+}
+
+/// Moves a restored machine past the indexes that its original may have used, and returns its new position.
+pub(crate) fn skip_lost_indexes(machine: &mut impl StateMachine) -> io::Result<LogId> {
+    let last = machine.applied();
+    let index = last.index.0.checked_add(SKIPPED_INDEXES);
+    let index = index.ok_or_else(|| invalid(format!("{last} is not the position of an entry")))?;
+    let raised = LogId::new(last.term.0, index);
+    machine.skip(raised);
+    machine_failure::end_batch(machine)?;
+    if machine.applied() != raised {
+        return Err(invalid(format!(
+            "the state machine has not advanced from {last} to {raised}: its `skip` must accept any later index"
+        )));
+    }
+    Ok(raised)
 }
 
 pub(crate) fn replay(machine: &mut impl StateMachine, at: LogId, command: Option<&Bytes>) -> io::Result<()> {

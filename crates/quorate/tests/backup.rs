@@ -271,6 +271,10 @@ impl StateMachine for Background {
         let flushed = self
             .restored
             .map_or(0, |at| 1 + at.elapsed().as_millis() as u64 / 100);
+        // The last entry is the restore's own, which is far ahead.
+        if flushed > 25 {
+            return self.applied.index;
+        }
         self.applied.index.min(Index(flushed))
     }
 

@@ -5,7 +5,7 @@ use std::io::{Cursor, Read};
 use bytes::Bytes;
 use quorate::{
     Builder, Checkpointed, Config, Disk, GroupError, GroupId, Handle, LogId, NodeId, ReplicaSet, StartError,
-    State, backup, start,
+    State, SubscriptionError, backup, start,
 };
 
 use crate::common::{CLUSTER, TempDir, alone, commit, stop, until, within};
@@ -202,6 +202,26 @@ async fn a_backup_without_seals_is_refused_by_default() {
     }
 }
 
+/// The original had the entry `lost`, which the backup lacks.
+async fn assert_index_is_not_reused(restored: &Node, lost: quorate::Index) {
+    commit(restored, b"new").await.unwrap();
+    let resumed = within(restored.committed_entries(lost).recv()).await;
+    assert!(
+        matches!(resumed, Err(SubscriptionError::Compacted { .. })),
+        "{resumed:?}"
+    );
+}
+
+#[tokio::test]
+async fn a_restore_reuses_no_index() {
+    let (mut backup, dir) = (Backup::of_cluster(CLUSTER, b"a").await, TempDir::new());
+    let (lost, _) = backup.entries.pop().unwrap();
+    backup.restore(&dir).unwrap();
+    let node = start(alone(dir.path()), open).await.unwrap();
+    assert_index_is_not_reused(&node.0, lost.index).await;
+    stop(node).await;
+}
+
 /// The only host of cluster 7, with the group 1.
 async fn host(dir: &TempDir) -> (quorate::Groups<Checkpointed<Text>>, quorate::Running) {
     let builder = Builder::new(NodeId(1), 7, dir.path()).member(NodeId(1), "127.0.0.1:0");
@@ -209,6 +229,23 @@ async fn host(dir: &TempDir) -> (quorate::Groups<Checkpointed<Text>>, quorate::R
     within(groups.create(GroupId(1), [NodeId(1)])).await.unwrap();
     within(groups.finalize_upgrade()).await.unwrap();
     (groups, running)
+}
+
+#[tokio::test]
+async fn the_restore_of_a_group_reuses_no_index() {
+    let dir = TempDir::new();
+    let ((groups, running), group) = (host(&dir).await, GroupId(1));
+    let backup = Backup::of(&within(groups.wait_for(group)).await.unwrap(), b"a").await;
+    within(groups.remove(group)).await.unwrap();
+    let (hosts, snapshot) = (ReplicaSet::new([NodeId(1)]), Cursor::new(backup.snapshot));
+    let report = within(groups.restore(group, hosts, backup.at, snapshot))
+        .await
+        .unwrap();
+    assert_eq!(report.last_log, backup.at);
+    let restored = within(groups.wait_for(group)).await.unwrap();
+    assert_index_is_not_reused(&restored, backup.entries[0].0.index).await;
+    within(groups.shutdown()).await;
+    within(running).await.unwrap();
 }
 
 #[tokio::test]

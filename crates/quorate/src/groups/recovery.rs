@@ -23,6 +23,8 @@ use super::moves::Outages;
 use super::replica::Host;
 use super::router::lock;
 use crate::backup::seal::Unsealer;
+use crate::backup::skip_lost_indexes;
+use crate::data_dir::flush::{Flush, flush};
 use crate::error::Fatal;
 use crate::host::pool::Lane;
 use crate::host::work::{blocking, catch_panic};
@@ -65,6 +67,7 @@ impl fmt::Display for RecoveredGroup {
 /// The files of a restored snapshot, under a temporary replica ID. They are deleted with this, or at the next start.
 pub(super) struct Restored {
     group: GroupId,
+    /// Where the new log begins.
     at: LogId,
     disk: Arc<ReplicaDisk>,
     lane: Lane,
@@ -169,6 +172,8 @@ impl<S: StateMachine> Groups<S> {
     /// Gives a group the state of a [snapshot](crate::Handle::snapshot) of the entry `at`, and returns when it has these
     /// replicas. The group may have lost its majority, have been removed, or be unknown to this cluster. **All of its
     /// replicas are discarded**, after the snapshot has been loaded on this host.
+    ///
+    /// The group skips indexes as after [`backup::restore`](crate::backup::restore).
     ///
     /// If this host stops meanwhile, the group may be left without a state. Repeat the call then.
     ///
@@ -279,7 +284,7 @@ impl<S: StateMachine> Host<S> {
             ));
         }
         let disk = self.files.of(group, NodeId(crate::opened::random()? | 1 << 63));
-        let restored = Restored {
+        let mut restored = Restored {
             group,
             at,
             disk,
@@ -290,9 +295,19 @@ impl<S: StateMachine> Host<S> {
             let mut machine = (self.open)(group, restored.disk.clone())?;
             machine.restore(at, &mut snapshot)?;
             snapshot.finish()?;
-            machine_failure::check(&mut machine)
+            machine_failure::end_batch(&mut machine)?;
+            let raised = skip_lost_indexes(&mut machine)?;
+            // The log begins there, so a restart could not repeat the step.
+            match flush(&mut machine) {
+                Flush::Done if machine.durable() >= raised.index => Ok(raised),
+                Flush::Done => Err(io::Error::other(
+                    "an urgent job has not made the restored state durable",
+                )),
+                Flush::NoSpace => Err(io::ErrorKind::StorageFull.into()),
+                Flush::Failed(error) => Err(error),
+            }
         };
-        catch_panic(|| Ok(load())).map_err(io::Error::other)??;
+        restored.at = catch_panic(|| Ok(load())).map_err(io::Error::other)??;
         Ok(restored)
     }
 
