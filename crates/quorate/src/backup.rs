@@ -167,8 +167,8 @@ pub fn unverified_entry((at, command): (LogId, Option<Bytes>)) -> (LogId, Bytes)
 ///
 /// The state is that of `snapshot`, taken at the entry `at`, after applying the
 /// [`entries`](crate::CommittedEntries::recv_sealed) that follow it. Call this for every initial member, with the same
-/// members and the same backup, before any of them starts. The rules of [`found`] apply. With a
-/// [token](Config::token), members that were restored from different backups reject each other.
+/// members and the same backup, before any of them starts. The rules of [`found`] apply. Members
+/// that were restored from different backups reject each other.
 ///
 /// The new log begins 1,000,000,000 indexes after the last entry, so that no index of a lost entry is used again. The
 /// state machine gets one call of [`skip`](StateMachine::skip) for all of them.

@@ -7,9 +7,11 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use bytes::BufMut;
 use quorate_base::{Disk, Index, LogId, Term};
 use quorate_env::fs;
 use quorate_node::begun;
+use quorate_node::history::{HISTORY_LEVEL, HistoryFile};
 use quorate_wal::Wal;
 
 use crate::config::Config;
@@ -57,8 +59,8 @@ pub(crate) fn check_complete(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
 /// starts.
 ///
 /// `fill` writes the state machine's files, as if it had just applied the given entry or any later one. It
-/// returns that entry, and a hash of the state. With a [token](Config::token) the hash is part of the
-/// cluster's id, so that members with different states refuse each other.
+/// returns that entry, and a hash of the state. Members with different hashes refuse each other. With a
+/// [token](Config::token), the hash is also part of the cluster's id.
 ///
 /// After a crash the directory is incomplete, and no node starts on it. Calling this once more begins again.
 /// That removes exactly the files that the earlier attempt created through its [`Disk`], so `fill` may find
@@ -106,6 +108,11 @@ pub fn found(
     let written = wal.append(&[records]).map_err(io::Error::other);
     written.map_err(cannot("write the log in"))?;
     drop(wal);
+    if config.token.is_none() && config.members.len() > 1 && config.features >= HISTORY_LEVEL {
+        // The program may start with the cluster ID that it has chosen, so that cannot show the state.
+        let saved = first_history(&identity, state).save(&*disk);
+        saved.map_err(cannot("write the history in"))?;
+    }
     // The identity comes after all other files: without it the directory belongs to no member.
     identity
         .complete(&*disk)
@@ -113,6 +120,25 @@ pub fn found(
     let removed = disk.remove(UNFINISHED).and_then(|()| disk.sync_dir());
     removed.map_err(cannot("write to"))?;
     Ok(config.cluster)
+}
+
+/// A history whose ID, and whose number for the term of [`FIRST`], depend on the cluster and the state. Members with
+/// different states then refuse each other's handshakes, also in earlier releases. A handshake shows only a history
+/// that has an ID, so the choice cannot be left to the first leader.
+fn first_history(identity: &Identity, state: u64) -> HistoryFile {
+    let id = mixed(identity.cluster(), state).max(1);
+    let mut bytes = b"QUORHIS1".to_vec();
+    for number in [identity.cluster(), identity.incarnation(), id] {
+        bytes.put_u64_le(number);
+    }
+    bytes.put_u32_le(1);
+    for number in [FIRST.term.0, FIRST.index.0, FIRST.index.0, id] {
+        bytes.put_u64_le(number);
+    }
+    // The state is neither a copy nor disputed.
+    bytes.put_bytes(0, 10);
+    bytes.put_u32_le(crc32c::crc32c(&bytes));
+    HistoryFile::decode(&bytes).expect("every release reads this format")
 }
 
 /// A number that depends on all bits of both.

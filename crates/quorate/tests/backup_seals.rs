@@ -1,6 +1,8 @@
 //! A restore rejects a backup that was altered, or whose parts do not belong together.
 
+use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
+use std::net::TcpListener;
 
 use bytes::Bytes;
 use quorate::{
@@ -8,7 +10,7 @@ use quorate::{
     State, SubscriptionError, backup, start,
 };
 
-use crate::common::{CLUSTER, TempDir, alone, commit, stop, until, within};
+use crate::common::{CLUSTER, TempDir, alone, commit, config, stop, until, within};
 
 /// Accepts any bytes as a command or a state, so that only the backup's own checks can reject them.
 #[derive(Default)]
@@ -199,6 +201,42 @@ async fn a_backup_without_seals_is_refused_by_default() {
         let change =
             |backup: &mut Backup| (backup.snapshot, backup.entries) = (snapshot.to_vec(), Vec::new());
         good.assert_rejected(change, "has no seal");
+    }
+}
+
+#[tokio::test]
+async fn members_from_different_backups_reject_each_other_without_a_token() {
+    let right = Backup::of_cluster(CLUSTER, b"a").await;
+    let wrong = Backup::of_cluster(CLUSTER, b"x").await;
+    let listeners = [1, 2, 3].map(|id| (id, TcpListener::bind("127.0.0.1:0").unwrap()));
+    let address =
+        |(id, listener): &(u64, TcpListener)| (NodeId(*id), listener.local_addr().unwrap().to_string());
+    let members: BTreeMap<_, _> = listeners.iter().map(address).collect();
+    let (root, mut nodes) = (TempDir::new(), Vec::new());
+    for ((id, listener), backup) in listeners.into_iter().zip([&right, &right, &wrong]) {
+        let config = config(id, &members, &root.path().join(id.to_string()));
+        let entries = backup.entries.iter().cloned().map(Ok);
+        backup::restore(config.clone(), open, backup.at, &backup.snapshot[..], entries).unwrap();
+        // The configured cluster ID still opens the directory.
+        nodes.push(
+            Builder::from(config)
+                .listener(listener)
+                .start(open)
+                .await
+                .unwrap(),
+        );
+    }
+    let odd = &nodes[2].0;
+    let is_refused = || odd.repair_status().history.conflicts.len() == 2;
+    until(|| is_refused() || odd.status().leader.is_some()).await;
+    commit(&nodes[0].0, b"d").await.unwrap();
+    assert_eq!(
+        odd.status().leader,
+        None,
+        "the member with another state is in the cluster"
+    );
+    for node in nodes {
+        stop(node).await;
     }
 }
 
