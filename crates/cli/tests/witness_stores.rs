@@ -116,13 +116,13 @@ async fn a_former_member_is_told_to_keep_the_retired_record() {
 }
 
 #[tokio::test]
-async fn the_login_goes_only_to_the_listed_servers_and_needs_only_one_key() {
+async fn the_login_goes_only_to_the_listed_servers_and_needs_only_one_prefix() {
     let store = single("witness-store", &["--bcrypt-cost=4"]).await;
     for command in [
         "user add root:secret",
         "user add member:secret",
         "role add member",
-        "role grant-permission member readwrite record",
+        "role grant-permission member readwrite record --prefix",
         "user grant-role member member",
         "auth enable",
     ] {

@@ -54,7 +54,7 @@ impl<'a> Fleet<'a> {
             .await
             .ok_or("cannot read a healthy group")?;
         let saved = host.call(PATIENCE, |groups| async move {
-            let (mut snapshot, mut bytes) = (groups.get(group)?.backup().await.ok()?, Vec::new());
+            let (mut snapshot, mut bytes) = (groups.get(group)?.snapshot().await.ok()?, Vec::new());
             snapshot.read_to_end(&mut bytes).ok()?;
             Some((snapshot.at(), bytes))
         });
