@@ -112,6 +112,9 @@ spec:
         app: quorate
         app.kubernetes.io/name: quorate
         app.kubernetes.io/instance: "quorate"
+      annotations:
+        quorate/if-pending: Each member needs a node of its own. For a trial on fewer nodes,
+          delete the StatefulSet and apply it without its affinity.
     spec:
       terminationGracePeriodSeconds: 60
       automountServiceAccountToken: false
@@ -125,12 +128,11 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       affinity:
         podAntiAffinity:
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app: quorate}
+          requiredDuringSchedulingIgnoredDuringExecution:
+          - labelSelector:
+              matchLabels:
+                app: quorate
+            topologyKey: kubernetes.io/hostname
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone

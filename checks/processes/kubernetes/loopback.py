@@ -119,6 +119,29 @@ def aliases(_: Namespace) -> None:
     refused(render("service.aliases={quorate-members}"), "which the chart controls")
 
 
+def spread(namespace: Namespace) -> None:
+    def required() -> list[str]:
+        terms = namespace.template()["spec"]["affinity"]["podAntiAffinity"].get("requiredDuringSchedulingIgnoredDuringExecution", [])
+        return [term["topologyKey"] for term in terms]
+
+    def schedule(ordinal: int, node: str) -> None:
+        spec = {"nodeName": node, "containers": [{"name": "quorate", "image": "quorate"}]}
+        namespace.api.call("POST", namespace.path("pods"), {"metadata": {"name": f"quorate-{ordinal}"}, "spec": spec})
+
+    notes = namespace.deploy("--set=spread.nodes=preferred")
+    require(not required(), "spread.nodes=preferred has no effect")
+    namespace.api.call("POST", namespace.path("serviceaccounts"), {"metadata": {"name": "default"}})
+    for ordinal, node in enumerate("aba"):
+        schedule(ordinal, node)
+    refused(namespace.try_deploy("--reset-values"), "quorate-0 and quorate-2 share the node a")
+    require("may share a node" in notes, f"the notes do not name the risk: {notes}")
+    namespace.api.call("DELETE", f"{namespace.path('pods')}/quorate-2", {"gracePeriodSeconds": 0})
+    schedule(2, "c")
+    own = {"requiredDuringSchedulingIgnoredDuringExecution": [{"topologyKey": "rack", "labelSelector": {"matchLabels": {"app": "other"}}}]}
+    namespace.deploy(values={"affinity": {"podAntiAffinity": own}})
+    require(required() == ["rack", "kubernetes.io/hostname"], f"the members may share a node: {required()}")
+
+
 class Pods:
     """Runs the commands of a release's containers."""
 
@@ -375,7 +398,7 @@ def bitnami(namespace: Namespace) -> None:
 
 CHECKS = {
     check.__name__: check
-    for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, first_start, peer_certificate, plain_peers,
+    for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, spread, first_start, peer_certificate, plain_peers,
                   restore_revision, anonymous_ports, manifest_guard, bitnami)
 }
 

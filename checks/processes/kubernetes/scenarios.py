@@ -28,7 +28,7 @@ def old_tag(release: Release) -> str:
 
 
 def failures(release: Release) -> None:
-    release.install("spread.nodes=required", "spread.zones=required")
+    release.install("spread.zones=required")
     release.verify("install", 3)
     zones = sorted(ZONES[pod["spec"]["nodeName"]] for pod in release.pods().values())
     require(zones == ["a", "b", "c"], f"the members are in the zones {zones}")
@@ -39,6 +39,23 @@ def failures(release: Release) -> None:
     release.kubectl("delete", "configmap", "quorate-formed")
     release.delete_pods()
     release.verify("start empty on request", 3)
+
+
+def one_node(release: Release) -> None:
+    """A trial on one node follows the advice that it is given, and then moves to three nodes."""
+    selector = r"nodeSelector.kubernetes\.io/hostname=node-a1"
+    release.install(selector, options=("--no-hooks",))
+    wait_for("two pods without a node", lambda: sum("Unschedulable" in json.dumps(pod) for pod in release.pods().values()) == 2)
+    require("spread.nodes=preferred" in release.kubectl("describe", "pod", "quorate-2"), "the pending pod gives no advice")
+    release.uninstall()
+    release.install(selector, "spread.nodes=preferred")
+    release.verify("install on one node by request", 3)
+
+    refused(release.try_helm("upgrade", "quorate", CHART, "--reset-values"), "share the node node-a1")
+    release.helm("upgrade", "quorate", CHART, "--reset-values", "--set=spread.nodes=preferred", *WAIT)
+    lose_volume(release, "quorate-2")
+    release.helm("upgrade", "quorate", CHART, "--reset-values", *WAIT)
+    release.verify("take the default once the pods are apart", 3)
 
 
 def reinstall(release: Release) -> None:
@@ -294,7 +311,7 @@ def witness(release: Release) -> None:
     """The record is in a release of one member, in another namespace."""
     store = Release(release.nodes, "witness-store")
     store.install("replicas=1")
-    release.install("replicas=2", "spread.nodes=required", f"witness.url=http://{store.service}:2379/record")
+    release.install("replicas=2", f"witness.url=http://{store.service}:2379/record")
 
     def verify(step: str, replicas: int) -> None:
         release.verify(step, replicas)
@@ -319,5 +336,5 @@ def witness(release: Release) -> None:
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     scenario.__name__: scenario
     for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing, degraded, reinstall, witness,
-                     snapshot, migration, secure_migration, kustomize, argo, kubeadm)
+                     snapshot, migration, secure_migration, kustomize, argo, kubeadm, one_node)
 }

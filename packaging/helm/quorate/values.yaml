@@ -55,9 +55,10 @@ resources:
   # At least 256Mi. A member budgets three quarters of its limit for caches and requests.
   limits: {memory: 1Gi}
 
-# Whether members must be on different nodes, and spread evenly over zones: required or preferred.
 spread:
-  nodes: preferred
+  # required: each member has a node of its own. preferred, for trials: members may share a node, and are lost with it.
+  nodes: required
+  # required: a pod stays pending rather than unbalance the zones. The nodes need the label topology.kubernetes.io/zone.
   zones: preferred
 
 # TLS for members and for clients of all protocols. Set either secretName or certManager.issuerRef.
@@ -174,5 +175,5 @@ nodeSelector: {}
 tolerations: []
 podAnnotations: {}
 podLabels: {}
-# Its podAntiAffinity replaces that of spread.nodes.
+# The chart adds the term of spread.nodes to its podAntiAffinity.
 affinity: {}

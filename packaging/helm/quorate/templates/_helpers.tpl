@@ -188,6 +188,19 @@ imagePullSecrets:
 {{- end }}
 {{- end -}}
 
+{{/* The members' affinity: that of the values, and the term that keeps the members apart. */}}
+{{- define "quorate.affinity" -}}
+{{- $affinity := deepCopy (.Values.affinity | default dict) -}}
+{{- $kind := "requiredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" (include "quorate.name" .))) -}}
+{{- if eq .Values.spread.nodes "preferred" -}}
+{{- $kind = "preferredDuringSchedulingIgnoredDuringExecution" -}}
+{{- $term = dict "weight" 100 "podAffinityTerm" $term -}}
+{{- end -}}
+{{- $terms := $affinity.podAntiAffinity | default dict -}}
+{{- set $terms $kind (append (get $terms $kind | default list) $term) | set $affinity "podAntiAffinity" | toYaml -}}
+{{- end -}}
+
 {{/* Settings of every container. */}}
 {{- define "quorate.container" -}}
 imagePullPolicy: {{ .Values.image.pullPolicy }}

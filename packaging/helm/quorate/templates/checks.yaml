@@ -136,8 +136,17 @@
 {{- /* A witness completes half of an even number. */}}
 {{- $majority := ternary (div (add1 $pods) 2) (add1 (div $pods 2)) (and (gt $pods 0) (not (empty $witness.url))) }}
 {{- $ready := list }}
+{{- $podOnNode := dict }}
 {{- range $i := until $pods }}
 {{- $pod := lookup "v1" "Pod" $.Release.Namespace (printf "%s-%d" $name $i) }}
+{{- $node := dig "spec" "nodeName" "" $pod }}
+{{- if and $node (ne $values.spread.nodes "preferred") (lt $i $replicas) }}
+{{- with get $podOnNode $node }}
+{{- $other := $pod.metadata.name }}
+{{- fail (printf "%s and %s share the node %s, whose loss would take both, and %s could not restart with spread.nodes=required if its volume is local. Move it while all pods are ready: cordon %s, delete the pod and, if its volume is local, the claim data-%s, and uncordon the node. To let members share a node, set spread.nodes=preferred" . $other $node $other $node $other) }}
+{{- end }}
+{{- $_ := set $podOnNode $node $pod.metadata.name }}
+{{- end }}
 {{- range dig "status" "conditions" list $pod }}
 {{- if and (eq .type "Ready") (eq .status "True") (not $pod.metadata.deletionTimestamp) }}
 {{- $ready = append $ready $i }}

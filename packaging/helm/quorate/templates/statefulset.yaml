@@ -29,7 +29,14 @@ spec:
         {{- with .Values.podLabels }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
-      {{- with .Values.podAnnotations }}
+      {{- $annotations := .Values.podAnnotations | default dict }}
+      {{- if ne .Values.spread.nodes "preferred" }}
+      {{- /* `kubectl describe pod` shows this with the scheduler's reason. Counting the nodes would need cluster-wide rights. */}}
+      {{- $trial := ternary "delete the StatefulSet and apply it without its affinity" "uninstall and install with spread.nodes=preferred" (not (empty .Values.standaloneManifest)) }}
+      {{- $advice := printf "Each member needs a node of its own. For a trial on fewer nodes, %s." $trial }}
+      {{- $annotations = merge (dict "quorate/if-pending" $advice) $annotations }}
+      {{- end }}
+      {{- with $annotations }}
       annotations:
         {{- toYaml . | nindent 8 }}
       {{- end }}
@@ -37,25 +44,7 @@ spec:
       terminationGracePeriodSeconds: 60
       {{- include "quorate.pod" . | nindent 6 }}
       affinity:
-        {{- with .Values.affinity }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
-        {{- if not (.Values.affinity | default dict).podAntiAffinity }}
-        podAntiAffinity:
-          {{- if eq .Values.spread.nodes "required" }}
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels: {app: {{ $name }}}
-          {{- else }}
-          preferredDuringSchedulingIgnoredDuringExecution:
-            - weight: 100
-              podAffinityTerm:
-                topologyKey: kubernetes.io/hostname
-                labelSelector:
-                  matchLabels: {app: {{ $name }}}
-          {{- end }}
-        {{- end }}
+        {{- include "quorate.affinity" . | nindent 8 }}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: topology.kubernetes.io/zone
