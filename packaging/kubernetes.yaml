@@ -25,7 +25,7 @@ metadata:
     app.kubernetes.io/name: quorate
     app.kubernetes.io/instance: "quorate"
 ---
-# The Job below adds state=existing once the cluster has a quorum. From then on, pods with empty volumes neither bootstrap
+# Gets state=existing once the cluster has a quorum. From then on, pods with empty volumes neither bootstrap
 # nor restore. Applying this object again leaves that entry alone.
 apiVersion: v1
 kind: ConfigMap
@@ -211,9 +211,9 @@ spec:
         resources:
           requests: {storage: 10Gi}
 ---
-# It deletes itself, since a Job cannot be updated.
+# Unlike a Job, this can be updated and never gives up. It also restores the entry if a tool has replaced the ConfigMap.
 apiVersion: batch/v1
-kind: Job
+kind: CronJob
 metadata:
   name: quorate-formed
   labels:
@@ -221,36 +221,42 @@ metadata:
     app.kubernetes.io/name: quorate
     app.kubernetes.io/instance: "quorate"
 spec:
-  ttlSecondsAfterFinished: 0
-  template:
-    metadata:
-      labels:
-        app.kubernetes.io/name: quorate-job
-        app.kubernetes.io/instance: "quorate"
+  schedule: "* * * * *"
+  concurrencyPolicy: Forbid
+  successfulJobsHistoryLimit: 0
+  jobTemplate:
     spec:
-      restartPolicy: Never
-      automountServiceAccountToken: true
-      serviceAccountName: quorate-jobs
-      enableServiceLinks: false
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 65532
-        runAsGroup: 65532
-        fsGroup: 65532
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      containers:
-        - name: formed
-          image: quorate
-          args: ["quorate","debug","chart","record-formed","quorate-formed"]
-          env:
-            - {name: ETCDCTL_ENDPOINTS, value: "http://quorate-0.quorate-members:2379,http://quorate-1.quorate-members:2379,http://quorate-2.quorate-members:2379"}
-          resources:
-            requests: {cpu: 10m, memory: 32Mi}
-            limits: {memory: 128Mi}
-          imagePullPolicy: IfNotPresent
-          terminationMessagePolicy: FallbackToLogsOnError
+      # Ends an attempt whose pod cannot start, so that the next one gets the current settings.
+      activeDeadlineSeconds: 180
+      template:
+        metadata:
+          labels:
+            app.kubernetes.io/name: quorate-job
+            app.kubernetes.io/instance: "quorate"
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: true
+          serviceAccountName: quorate-jobs
+          enableServiceLinks: false
           securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            runAsNonRoot: true
+            runAsUser: 65532
+            runAsGroup: 65532
+            fsGroup: 65532
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: {type: RuntimeDefault}
+          containers:
+            - name: formed
+              image: quorate
+              args: ["quorate","debug","chart","record-formed","quorate-formed"]
+              env:
+                - {name: ETCDCTL_ENDPOINTS, value: "http://quorate-0.quorate-members:2379,http://quorate-1.quorate-members:2379,http://quorate-2.quorate-members:2379"}
+              resources:
+                requests: {cpu: 10m, memory: 32Mi}
+                limits: {memory: 128Mi}
+              imagePullPolicy: IfNotPresent
+              terminationMessagePolicy: FallbackToLogsOnError
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}

@@ -16,7 +16,7 @@ from checks.processes.kubernetes.network import GATEWAY, SERVICES, in_url
 from checks.processes.kubernetes.support import Json, run, wait_for
 
 PORT = 6443
-CONTROLLERS = "statefulset,job,ttl-after-finished,garbagecollector,endpointslice,serviceaccount,disruption,persistentvolume-binder,pvc-protection"
+CONTROLLERS = "statefulset,job,cronjob,ttl-after-finished,garbagecollector,endpointslice,serviceaccount,disruption,persistentvolume-binder,pvc-protection"
 
 
 class Api:

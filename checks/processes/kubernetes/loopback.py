@@ -35,7 +35,7 @@ class Namespace:
         api.call("POST", "/api/v1/namespaces", {"metadata": {"name": self.name}})
 
     def path(self, kind: str) -> str:
-        group = {"statefulsets": "apis/apps", "jobs": "apis/batch"}.get(kind, "api")
+        group = {"statefulsets": "apis/apps", "jobs": "apis/batch", "cronjobs": "apis/batch"}.get(kind, "api")
         return f"/{group}/v1/namespaces/{self.name}/{kind}"
 
     def get(self, kind: str, name: str = "") -> Json:
@@ -46,6 +46,9 @@ class Namespace:
 
     def kubectl(self, *args: str) -> str:
         return run("kubectl", "--namespace", self.name, *args)
+
+    def apply(self, objects: str, *options: str) -> None:
+        run("kubectl", "--namespace", self.name, "apply", "--validate=false", "--filename=-", *options, stdin=objects)
 
     def try_deploy(self, *options: str, values: Json | None = None, name: str = "quorate", chart: Path = CHART) -> Done:
         command = ("helm", "upgrade", "--install", "--namespace", self.name, "--no-hooks", "--disable-openapi-validation", "--values=-")
@@ -280,15 +283,53 @@ def anonymous_ports(_: Namespace) -> None:
     refused(render(ports, "consul.dns=true"), "set consul.dnsAnonymous=true")
 
 
-def manifest_guard(namespace: Namespace) -> None:
-    """Without Helm too, a Job records that the cluster has formed. None changes the membership, which users edit by hand."""
-    namespace.kubectl("apply", "--validate=false", f"--filename={ROOT}/packaging/kubernetes.yaml")
-    pods = [job["spec"]["template"]["spec"] for job in namespace.get("jobs")["items"]]
-    commands = [container["args"] for pod in pods for container in pod.get("initContainers", []) + pod["containers"]]
-    require(commands == [["quorate", "debug", "chart", "record-formed", "quorate-formed"]], f"the Jobs run {commands}")
+def require_recorder(namespace: Namespace) -> Json:
+    """Requires an object that keeps trying to record that the cluster has formed, and that is no hook, which tools may skip."""
+    recorders = namespace.get("cronjobs")["items"]
+    require(len(recorders) == 1, "nothing records a cluster that forms after the Jobs have ended")
+    require(not any(key.endswith("/hook") for key in recorders[0]["metadata"].get("annotations", {})), "the recorder is a hook")
+    job = recorders[0]["spec"]["jobTemplate"]["spec"]
+    require("activeDeadlineSeconds" in job, "a pod that cannot start blocks all later attempts")
+    pod = job["template"]["spec"]
+    commands = [container["args"] for container in pod.get("initContainers", []) + pod["containers"]]
+    require(commands == [["quorate", "debug", "chart", "record-formed", "quorate-formed"]], f"the recorder runs {commands}")
+    account = f"--as=system:serviceaccount:{namespace.name}:{pod['serviceAccountName']}"
+    wait_for("the recorder's permission", lambda: namespace.kubectl(account, "auth", "can-i", "patch", "configmap/quorate-formed"))
     namespace.kubectl("patch", "configmap", "quorate-formed", "--type=merge", '--patch={"data": {"state": "existing"}}')
-    namespace.kubectl("apply", "--validate=false", f"--filename={ROOT}/packaging/kubernetes.yaml")
-    require(namespace.get("configmaps", "quorate-formed").get("data"), "applying the manifest again removes the guard")
+    return pod
+
+
+def require_record(namespace: Namespace, step: str) -> None:
+    require(namespace.get("configmaps", "quorate-formed").get("data"), f"{step} removes the guard")
+
+
+def manifest_guard(namespace: Namespace) -> None:
+    """The first attempt has an image that the nodes cannot pull. No Job changes the membership, which users edit by hand."""
+    manifest = (ROOT / "packaging/kubernetes.yaml").read_text()
+    namespace.apply(manifest)
+    corrected = manifest.replace("image: quorate", "image: registry.example/quorate")
+    namespace.apply(corrected)
+    require(require_recorder(namespace)["containers"][0]["image"] == "registry.example/quorate", "the recorder keeps the wrong image")
+    require(not namespace.get("jobs")["items"], "the manifest has a Job")
+    namespace.apply(corrected)
+    require_record(namespace, "applying the manifest again")
+
+
+def rendered_guard(namespace: Namespace) -> None:
+    namespace.apply(output_of(render()))
+    require_recorder(namespace)
+    namespace.apply(output_of(render("jobs.enabled=false")), "--prune", "--selector=app=quorate", "--prune-allowlist=core/v1/ConfigMap")
+    require_record(namespace, "jobs.enabled=false")
+    # The pods' ports lead to etcd, whose readiness says nothing about the new cluster.
+    require("kind: CronJob" not in output_of(render("migrate.from=http://etcd:2379")), "etcd counts as the cluster")
+
+
+def guard_without_jobs(namespace: Namespace) -> None:
+    options = ("--set=jobs.enabled=false", "--no-hooks=false")
+    namespace.deploy(*options)
+    require_recorder(namespace)
+    namespace.deploy(*options)
+    require_record(namespace, "an upgrade")
 
 
 class Move(Pods):
@@ -399,7 +440,7 @@ def bitnami(namespace: Namespace) -> None:
 CHECKS = {
     check.__name__: check
     for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, spread, first_start, peer_certificate, plain_peers,
-                  restore_revision, anonymous_ports, manifest_guard, bitnami)
+                  restore_revision, anonymous_ports, manifest_guard, rendered_guard, guard_without_jobs, bitnami)
 }
 
 

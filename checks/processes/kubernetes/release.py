@@ -159,6 +159,7 @@ class Release:
     def remove(self) -> None:
         self.stop_writing()
         self.api.call("DELETE", f"/apis/apps/v1/namespaces/{self.namespace}/statefulsets")
+        self.api.call("DELETE", f"/apis/batch/v1/namespaces/{self.namespace}/cronjobs")
 
 
 def is_ready(pod: Json) -> bool:

@@ -48,7 +48,7 @@ def kustomize(release: Release) -> None:
     saved = list(release.acknowledged)
     lose_all_volumes(release)
 
-    release.kubectl("delete", "--cascade=foreground", "statefulsets,jobs,configmaps,pvc", "--selector=app=quorate")
+    release.kubectl("delete", "--cascade=foreground", "statefulsets,cronjobs,jobs,configmaps,pvc", "--selector=app=quorate")
     restore = render(release, *settings, "backup.existingClaim=archive", "restore.snapshot=/backup/saved.db")
     release.kubectl("apply", "--server-side", "--force-conflicts", "--filename=-", stdin=restore)
     release.acknowledged = saved
@@ -59,7 +59,7 @@ def kustomize(release: Release) -> None:
     lose_all_volumes(release)
 
 
-def synchronize(release: Release, *values: str) -> str:
+def synchronize(release: Release, *values: str, runs_hooks: bool = True) -> str:
     """Applies one wave after another, and runs each hook anew to its end. Returns the error that stops it, if any."""
     listed = release.kubectl("create", "--dry-run=client", "--output=jsonpath={@}{\"\\n\"}", "--filename=-", stdin=render(release, *values))
 
@@ -70,7 +70,9 @@ def synchronize(release: Release, *values: str) -> str:
         return int(note(item, "sync-wave") or 0)
 
     for _, group in itertools.groupby(sorted(map(json.loads, listed.splitlines()), key=wave), wave):
-        items = list(group)
+        items = [item for item in group if runs_hooks or not note(item, "hook")]
+        if not items:
+            continue
         hooks = [f"job/{item['metadata']['name']}" for item in items if note(item, "hook")]
         for hook in hooks:
             release.kubectl("delete", "--ignore-not-found", hook)
@@ -91,4 +93,13 @@ def argo(release: Release) -> None:
     require("immutable" in synchronize(release, "replicas=1", "storage.size=20Gi"), "the storage was changed")
     keeps_members(release)
     require(not synchronize(release), "the revert has failed")
+    lose_all_volumes(release)
+
+
+def argo_without_hooks(release: Release) -> None:
+    """Argo CD skips hooks when it synchronizes selected objects, and does not repeat one that has failed."""
+    error = synchronize(release, runs_hooks=False)
+    require(not error, error)
+    release.verify("synchronize without hooks", 3)
+    wait_for("the guard against an empty start", lambda: has_formed(release))
     lose_all_volumes(release)

@@ -13,7 +13,7 @@ from checks.processes.kubernetes.kubeadm import kubeadm
 from checks.processes.kubernetes.network import in_url
 from checks.processes.kubernetes.nodes import ZONES
 from checks.processes.kubernetes.release import WAIT, Release, is_ready
-from checks.processes.kubernetes.rendered import argo, has_formed, kustomize
+from checks.processes.kubernetes.rendered import argo, argo_without_hooks, has_formed, kustomize
 from checks.processes.kubernetes.steps import create_archive, create_key, issue, lose_all_volumes, lose_nodes, lose_volume, require_authentication, scale
 from checks.processes.kubernetes.support import CHART, attempt, refused, require, run, wait_for
 from checks.processes.kubernetes.values import values
@@ -98,10 +98,21 @@ def single(release: Release) -> None:
     release.verify("install without Jobs", 1)
     release.upgrade("jobs.enabled=true")
     release.verify("enable the Jobs", 1)
-    release.kubectl("get", "configmap", "quorate-formed")
+    require(has_formed(release), "there is no guard against an empty start")
     scale(release, 3, 1)
     release.roll_back()
     release.verify("roll back to 3 members", 3)
+
+
+def without_jobs(release: Release) -> None:
+    release.install("replicas=1", "jobs.enabled=false")
+    release.verify("install without Jobs", 1)
+    wait_for("the guard against an empty start", lambda: has_formed(release))
+    release.upgrade("podAnnotations.a=b")
+    lose_all_volumes(release)
+    release.uninstall(volumes=True)
+    release.install("replicas=1", "jobs.enabled=false")
+    release.verify("start empty on request", 1)
 
 
 def upgrade(release: Release) -> None:
@@ -157,6 +168,7 @@ def manifest(release: Release) -> None:
     release.verify("apply the current manifest", 3)
     wait_for("the guard against an empty start", lambda: has_formed(release))
     lose_volume(release, "quorate-1")
+    release.kubectl("delete", "cronjob,rolebinding,role,serviceaccount", "--selector=app=quorate")
     release.helm("install", "quorate", CHART, "--take-ownership", "--server-side=false", *WAIT)
     release.verify("adopt it with Helm", 3)
     scale(release, 1)
@@ -336,5 +348,5 @@ def witness(release: Release) -> None:
 SCENARIOS: dict[str, Callable[[Release], None]] = {
     scenario.__name__: scenario
     for scenario in (scaling, failures, upgrade, values, secure, single, backup, majority, manifest, securing, degraded, reinstall, witness,
-                     snapshot, migration, secure_migration, kustomize, argo, kubeadm, one_node)
+                     snapshot, migration, secure_migration, kustomize, argo, argo_without_hooks, kubeadm, one_node, without_jobs)
 }

@@ -150,8 +150,8 @@ monitoring:
   # Labels by which Prometheus and Grafana select these objects.
   labels: {}
 
-# The Jobs that change the membership, enable authentication and record that the cluster has formed. To do without
-# them, see "Without Helm" in the manual.
+# The Jobs that change the membership and enable authentication. To do without them, see "Without Helm" in the manual.
+# A CronJob then records that the cluster has formed. The other values apply to it too.
 jobs:
   enabled: true
   # Default: the members' image. If their tag is 0.2.0 or older, the same repository at this chart's appVersion.

@@ -21,6 +21,7 @@ spec:
 {{/*
 A container that runs a client command. Arguments: `root`, `name` and `args`; and `beforeUpgrade` if it runs before the
 release's objects are changed. Its Secrets are then optional, since the upgrade itself may create them.
+A command with `changesNothing` in the cluster gets no password.
 */}}
 {{- define "quorate.jobContainer" -}}
 {{- $root := .root }}
@@ -40,7 +41,8 @@ release's objects are changed. Its Secrets are then optional, since the upgrade 
   {{- end }}
   env:
     - {name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }}}
-    {{- if and $root.Values.jobs.enabled (include "quorate.isOnlyRendered" $root) }}
+    {{- if not .changesNothing }}
+    {{- if include "quorate.isOnlyRendered" $root }}
     # If the storage settings have changed, the StatefulSet is rejected, and this keeps the Job from changing the membership.
     - name: STORAGE_IS_UNCHANGED
       valueFrom:
@@ -51,6 +53,7 @@ release's objects are changed. Its Secrets are then optional, since the upgrade 
     - name: ETCDCTL_PASSWORD
       valueFrom:
         secretKeyRef: {name: {{ . }}, key: password, optional: {{ $.beforeUpgrade | default false }}}
+    {{- end }}
     {{- end }}
     {{- if include "quorate.tlsSecret" $root }}
     {{- include "quorate.clientTlsEnv" $root | nindent 4 }}

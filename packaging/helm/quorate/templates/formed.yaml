@@ -1,8 +1,8 @@
-{{- if and .Values.jobs.enabled (not (include "quorate.isOnlyRendered" .)) }}
+{{- if not (include "quorate.isOnlyRendered" .) }}
 {{- $name := include "quorate.name" . }}
 {{- $formed := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-formed" $name) }}
 {{- /* An upgrade completes an interrupted installation. It must not wait for a recovery, which needs a second command. */}}
-{{- $hooks := ternary "post-install,post-upgrade" "post-install" (not (or $formed .Values.recoverFrom)) }}
+{{- $hooks := ternary "post-install,post-upgrade" "post-install" (not (or $formed.data .Values.recoverFrom)) }}
 {{- if include "quorate.runsJobs" . }}
 # Keeps Helm from continuing before the cluster has a quorum and, if requested, requires authentication.
 apiVersion: batch/v1

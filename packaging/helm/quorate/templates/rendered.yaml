@@ -1,62 +1,7 @@
 {{- /* Takes the place of Helm's hooks for tools that only render the chart. It must work if all objects are applied at once. */}}
-{{- if and (or .Values.jobs.enabled .Values.standaloneManifest) (include "quorate.isOnlyRendered" .) }}
+{{- if and .Values.jobs.enabled (include "quorate.isOnlyRendered" .) }}
 {{- $name := include "quorate.name" . }}
 {{- $labels := include "quorate.labels" . }}
-# The Job below adds state=existing once the cluster has a quorum. From then on, pods with empty volumes neither bootstrap
-# nor restore. Applying this object again leaves that entry alone.
-apiVersion: v1
-kind: ConfigMap
-metadata:
-  name: {{ $name }}-formed
-  labels:
-    {{- $labels | nindent 4 }}
-{{- if not .Values.serviceAccountName }}
----
-apiVersion: v1
-kind: ServiceAccount
-metadata:
-  name: {{ $name }}-jobs
-  labels:
-    {{- $labels | nindent 4 }}
-{{- end }}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
-metadata:
-  name: {{ $name }}-jobs
-  labels:
-    {{- $labels | nindent 4 }}
-rules:
-  - {apiGroups: [""], resources: [configmaps], resourceNames: [{{ $name }}-formed], verbs: [patch]}
----
-apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
-metadata:
-  name: {{ $name }}-jobs
-  labels:
-    {{- $labels | nindent 4 }}
-roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}-jobs}
-subjects:
-  # Without a namespace, this is the binding's own.
-  - {kind: ServiceAccount, name: {{ .Values.serviceAccountName | default (printf "%s-jobs" $name) }}}
-{{- if not .Values.jobs.enabled }}
----
-# It deletes itself, since a Job cannot be updated.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-formed
-  labels:
-    {{- $labels | nindent 4 }}
-spec:
-  ttlSecondsAfterFinished: 0
-  template:
-    {{- include "quorate.jobPod" (merge (dict "apiAccount" (printf "%s-jobs" $name)) .) | nindent 4 }}
-      containers:
-        {{- $args := list "debug" "chart" "record-formed" (printf "%s-formed" $name) }}
-        {{- include "quorate.jobContainer" (dict "root" . "name" "formed" "args" $args) | nindent 8 }}
-{{- else }}
----
 # The API server rejects a change of this, as it does for the StatefulSet's volumes, but before any member is removed.
 apiVersion: v1
 kind: ConfigMap
@@ -100,7 +45,6 @@ spec:
   ttlSecondsAfterFinished: 60
   activeDeadlineSeconds: 14400
   {{- $spec | nindent 2 }}
-{{- end }}
 {{- end }}
 {{- end }}
 {{- end }}
