@@ -250,7 +250,10 @@ spec:
               image: quorate
               args: ["quorate","debug","chart","record-formed","quorate-formed"]
               env:
-                - {name: ETCDCTL_ENDPOINTS, value: "http://quorate-0.quorate-members:2379,http://quorate-1.quorate-members:2379,http://quorate-2.quorate-members:2379"}
+                - name: POD_NAMESPACE
+                  valueFrom:
+                    fieldRef: {fieldPath: metadata.namespace}
+                - {name: ETCDCTL_ENDPOINTS, value: "http://quorate-0.quorate-members.$(POD_NAMESPACE).svc:2379,http://quorate-1.quorate-members.$(POD_NAMESPACE).svc:2379,http://quorate-2.quorate-members.$(POD_NAMESPACE).svc:2379"}
               resources:
                 requests: {cpu: 10m, memory: 32Mi}
                 limits: {memory: 128Mi}

@@ -158,18 +158,22 @@ class Pods:
         self.volumes = self.namespace.directory / name
         self.volumes.mkdir()
         self.places = on_loopback(str(self.volumes))
-        # The chart's certificate is for the pods' names, which do not resolve here.
-        Authority(str(self.volumes)).issue("tls", "127.0.0.1")
+        self.issue("tls", f"*.quorate-members.{self.namespace.name}.svc")
+
+    def issue(self, name: str, *hosts: str) -> tuple[str, str]:
+        """The certificate is for the loopback address too, since the pods' names do not resolve here."""
+        return Authority(str(self.volumes)).issue(name, ",DNS:".join(("127.0.0.1", *hosts)))
 
     def command(self, container: Json, ordinal: int = 0) -> list[str]:
         """The container's command, with local addresses and paths."""
         place, env = self.places[ordinal], {"POD_NAME": f"quorate-{ordinal}", "POD_NAMESPACE": self.namespace.name}
         local = self.addresses | {"=/data/quorate": f"={place.data_dir}", "=/migration": f"={self.volumes}", "=/peer-tls": f"={self.volumes}"}
+        local |= {"=/tls/": f"={self.volumes}/", "://0.0.0.0:2381": f"://127.0.0.1:{free_port()}"}
         for host, at in [("0.0.0.0", place), *((f"quorate-{k}.quorate-members", at) for k, at in enumerate(self.places))]:
-            local |= {f"http://{host}:2379": at.client_url, f"://{host}:2380": at.peer_url.removeprefix("http")}
+            local |= {f"://{host}:2379": at.client_url.removeprefix("http"), f"://{host}:2380": at.peer_url.removeprefix("http")}
 
         def localize(text: str) -> str:
-            text = expand(text, env).replace(f".{self.namespace.name}.svc", "")
+            text = expand(text, env).replace(f".{self.namespace.name}.svc:", ":")
             text = re.sub("|".join(map(re.escape, local)), lambda found: local[found[0]], text)
             require(not re.search(r"://(?!127\.0\.0\.1:)", text), f"{text} is not a loopback address")
             return text
@@ -197,9 +201,11 @@ class Pods:
         return wait_for(" ".join(args), lambda: [output_of(self.try_etcdctl(member, *args, login=login))])[0]
 
 
-def refusal_without_certificate(url: str) -> str:
+def refusal(url: str, *certificate: str) -> str:
     context, address = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT), urlsplit(url)
     context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    if certificate:
+        context.load_cert_chain(*certificate)
     try:
         with context.wrap_socket(socket.create_connection((address.hostname, address.port), DEADLINE)) as stream:
             return repr(stream.recv(1))
@@ -220,7 +226,7 @@ def first_start(namespace: Namespace) -> None:
             pods.etcdctl(member, "get", "key")
             if "user name is empty" not in pods.try_etcdctl(member, "get", "key", login=False).stderr:
                 found.append(f"{member.name} needs no user")
-            if (reason := refusal_without_certificate(member.place.peer_url)) != "TLSV13_ALERT_CERTIFICATE_REQUIRED":
+            if (reason := refusal(member.place.peer_url)) != "TLSV13_ALERT_CERTIFICATE_REQUIRED":
                 found.append(f"the peer port of {member.name} needs no certificate ({reason})")
         require(not found, ", ".join(found))
 
@@ -233,7 +239,8 @@ def peer_certificate(namespace: Namespace) -> None:
         file.write_bytes(base64.b64decode(secret[file.name]))
     for purpose in ("sslserver", "sslclient"):
         run("openssl", "verify", "-purpose", purpose, "-CAfile", ca, cert)
-    require("DNS:*.quorate-members\n" in run("openssl", "x509", "-noout", "-text", "-in", cert), "the certificate lacks the pods' names")
+    names = f"DNS:*.quorate-members, DNS:*.quorate-members.{namespace.name}.svc\n"
+    require(names in run("openssl", "x509", "-noout", "-text", "-in", cert), "the certificate lacks the pods' names")
     # Another key or scheme would split the members during the rolling update.
     for options in ([AUTH], ["--reset-values"]):
         namespace.deploy(*options)
@@ -242,6 +249,33 @@ def peer_certificate(namespace: Namespace) -> None:
     refused(attempt("helm", "template", "quorate", CHART, AUTH), "create the Secret quorate-peer-tls")
     require("kind: Secret" not in run("helm", "template", "quorate", CHART, AUTH, "--set=tls.peers=true"), "each rendering has another key")
     refused(render("tls.secretName=tls,tls.peers=false"), "cannot be combined")
+
+
+def twin(namespace: Namespace) -> None:
+    """Releases of the same name in two namespaces have their certificates from one issuer."""
+
+    def names(of: str) -> list[str]:
+        options = (f"--namespace={of}", "--set=tls.certManager.issuerRef.name=ca", "--show-only=templates/certificate.yaml")
+        return re.findall(r'^    - "?([^"\n]+)', run("helm", "template", "quorate", CHART, *options), re.M)
+
+    namespace.deploy("--set=tls.secretName=tls")
+    with ExitStack() as cleanup:
+        pods = Pods(namespace, cleanup)
+        pods.create_volumes("volumes")
+        own, other = pods.issue("tls", *names(namespace.name)), pods.issue("other", *names("other"))
+        pods.start_pods()
+        member = pods.members[0]
+        health = ("endpoint", "health", f"--cacert={pods.volumes}/ca.crt", f"--cert={own[0]}", f"--key={own[1]}")
+        wait_for("a quorum", lambda: [run(namespace.args.quorate, *health, f"--endpoints={member.place.client_url.replace('http:', 'https:')}")])
+        reason = refusal(member.place.peer_url, *other)
+        require(reason == "TLSV1_ALERT_ACCESS_DENIED", f"the peer port accepts the other release's certificate ({reason})")
+    (job,) = namespace.get("jobs")["items"]
+    endpoints = next(variable["value"] for variable in job["spec"]["template"]["spec"]["containers"][0]["env"] if variable["name"] == "ETCDCTL_ENDPOINTS")
+    require(endpoints.count(".$(POD_NAMESPACE).svc:") == 3, f"the Jobs accept the other release's certificate for {endpoints}")
+    namespace.kubectl("create", "secret", "generic", "other", f"--from-file=tls.crt={other[0]}")
+    refused(namespace.try_deploy("--set=tls.secretName=other"), f"reissue it for *.quorate-members.{namespace.name}.svc")
+    namespace.kubectl("create", "secret", "generic", "own", f"--from-file=tls.crt={own[0]}")
+    namespace.deploy("--set=tls.secretName=own")
 
 
 def has_peer_tls(namespace: Namespace) -> bool:
@@ -439,8 +473,8 @@ def bitnami(namespace: Namespace) -> None:
 
 CHECKS = {
     check.__name__: check
-    for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, spread, first_start, peer_certificate, plain_peers,
-                  restore_revision, anonymous_ports, manifest_guard, rendered_guard, guard_without_jobs, bitnami)
+    for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, spread, first_start, peer_certificate, twin,
+                  plain_peers, restore_revision, anonymous_ports, manifest_guard, rendered_guard, guard_without_jobs, bitnami)
 }
 
 

@@ -116,6 +116,11 @@ http{{ if include "quorate.tlsSecret" . }}s{{ end }}
 http{{ if or (include "quorate.tlsSecret" .) (include "quorate.peerSecret" .) }}s{{ end }}
 {{- end -}}
 
+{{/* Not empty if the members accept only peers whose certificate names their namespace. Users may list the peers instead. */}}
+{{- define "quorate.checksPeerNamespace" -}}
+{{- if and (eq (include "quorate.peerScheme" .) "https") (not (contains "\"ETCD_PEER_CERT_ALLOWED_" (toJson .Values.extraEnv))) }}true{{ end -}}
+{{- end -}}
+
 {{/* The members, as in --initial-cluster. */}}
 {{- define "quorate.members" -}}
 {{- $name := include "quorate.name" . -}}

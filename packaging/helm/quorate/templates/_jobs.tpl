@@ -28,7 +28,7 @@ A command with `changesNothing` in the cluster gets no password.
 {{- $name := include "quorate.name" $root }}
 {{- $endpoints := list }}
 {{- range $i := until (int $root.Values.replicas) }}
-{{- $endpoints = append $endpoints (printf "%s://%s-%d.%s-members:2379" (include "quorate.scheme" $root) $name $i $name) }}
+{{- $endpoints = append $endpoints (printf "%s://%s-%d.%s-members.$(POD_NAMESPACE).svc:2379" (include "quorate.scheme" $root) $name $i $name) }}
 {{- end -}}
 - name: {{ .name }}
   image: {{ include "quorate.jobImage" $root }}
@@ -40,6 +40,9 @@ A command with `changesNothing` in the cluster gets no password.
     - {prefix: DEPLOYED_, configMapRef: {name: {{ $name }}-deployed, optional: true}}
   {{- end }}
   env:
+    - name: POD_NAMESPACE
+      valueFrom:
+        fieldRef: {fieldPath: metadata.namespace}
     - {name: ETCDCTL_ENDPOINTS, value: {{ join "," $endpoints | quote }}}
     {{- if not .changesNothing }}
     {{- if include "quorate.isOnlyRendered" $root }}

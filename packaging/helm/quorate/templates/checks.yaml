@@ -118,6 +118,19 @@
 {{- end }}
 {{- end }}
 
+{{- /* A restarted member would refuse its peers. The names in a certificate are plain text once its PEM is decoded. */}}
+{{- with and (include "quorate.checksPeerNamespace" .) ($values.tls.secretName | default (include "quorate.peerSecret" .)) }}
+{{- $pem := lookup "v1" "Secret" $.Release.Namespace . | dig "data" "tls.crt" "" | b64dec }}
+{{- $certificates := "" }}
+{{- range regexFindAll "-----[A-Za-z0-9+/=\\s]{100,}-----" $pem -1 }}
+{{- $certificates = print $certificates (regexReplaceAll "[-\\s]" . "" | b64dec) }}
+{{- end }}
+{{- $domain := printf ".%s-members.%s.svc" $name $.Release.Namespace }}
+{{- if and $certificates (not (contains $domain $certificates)) }}
+{{- fail (printf "the certificate in the Secret %s does not name this namespace, so the members would refuse each other: reissue it for *%s too" . $domain) }}
+{{- end }}
+{{- end }}
+
 {{- /* The API server would reject this only after the hook has removed members. */}}
 {{- $set := lookup "apps/v1" "StatefulSet" .Release.Namespace $name }}
 {{- range dig "spec" "volumeClaimTemplates" list $set }}

@@ -161,6 +161,10 @@ spec:
             # Bitnami's etcd chart gives its claims the same names.
             - {name: QUORATE_REFUSE_ETCD_VOLUME, value: "true"}
             - {name: ETCD_REFUSE_EMPTY_START, value: "{{ .Values.backup.refuseEmptyStart }}"}
+            {{- if include "quorate.checksPeerNamespace" . }}
+            # Peer addresses have no namespace, so the certificate of a release of the same name would be valid for them.
+            - {name: ETCD_PEER_CERT_ALLOWED_HOSTNAME, value: "{{ $name }}-0.{{ $name }}-members.$(POD_NAMESPACE).svc"}
+            {{- end }}
             {{- with .Values.auth.rootPasswordSecret }}
             # The member enables authentication before it serves.
             - name: QUORATE_ROOT_PASSWORD
@@ -219,7 +223,7 @@ spec:
             {{- end }}
             {{- if $tls }}
             # For `kubectl exec`.
-            - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).{{ $name }}-members:2379"}
+            - {name: ETCDCTL_ENDPOINTS, value: "https://$(POD_NAME).{{ $name }}-members.$(POD_NAMESPACE).svc:2379"}
             {{- include "quorate.clientTlsEnv" . | nindent 12 }}
             {{- end }}
             {{- with .Values.extraEnv }}
