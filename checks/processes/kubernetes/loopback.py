@@ -11,6 +11,7 @@ import re
 import socket
 import ssl
 import sys
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -184,6 +185,8 @@ class Pods:
                     env[variable["name"]] = localize(value)
                 case {"valueFrom": {"secretKeyRef": {"name": "quorate-root", "key": "password"}}}:
                     env[variable["name"]] = PASSWORD
+                case {"valueFrom": {"configMapKeyRef": {"name": "quorate-deployed", "key": key}}}:
+                    env[variable["name"]] = self.namespace.get("configmaps", "quorate-deployed")["data"][key]
         return ["env", *(f"{name}={value}" for name, value in env.items()), str(self.namespace.args.quorate), *map(localize, container["args"][1:])]
 
     def start_pod(self, ordinal: int) -> Member:
@@ -305,8 +308,34 @@ def plain_peers(namespace: Namespace) -> None:
 def restore_revision(_: Namespace) -> None:
     restore = "restore.snapshot=s3://bucket/a"
     require("--bump-revision=0\n" in output_of(render(restore, "restore.bumpRevision=0")), "0 leaves the choice to the command's default")
-    require("--bump-revision=0\n" not in output_of(render(restore, "restore.bumpRevision=null")), "a missing value reuses revisions")
+    for value in ("auto", "null"):
+        refused(render(restore, f"restore.bumpRevision={value}"), "set restore.bumpRevision=")
     require("--bump-revision" not in output_of(render(restore, "restore.bumpRevision=0,image.tag=0.3.0")), "an old image gets a flag that it rejects")
+
+
+def second_restore(namespace: Namespace) -> None:
+    """Two installations restore the same snapshot. The second must begin above all that the first has written."""
+    quorate, snapshot = namespace.args.quorate, namespace.directory / "saved.db"
+    with Member.alone([str(quorate), "serve"], Place.local(f"{namespace.directory}/source")) as source:
+        wait_for("a snapshot", lambda: [run(quorate, "snapshot", "save", snapshot, f"--endpoints={source.place.client_url}")])
+    values, revisions = "--set=restore.snapshot=s3://bucket/a,replicas=1", []
+    for volumes in ("first", "second"):
+        with ExitStack() as cleanup:
+            pods = Pods(namespace, cleanup)
+            pods.create_volumes(volumes)
+            pods.addresses = {"s3://bucket/a": str(snapshot), "/restore/requested": str(snapshot)}
+            namespace.deploy(values)
+            restore = pods.command(namespace.template()["spec"]["initContainers"][0])
+            run(*restore)
+            written = pods.etcdctl(pods.start_pod(0), "put", "key", "value", "--write-out=json", login=False)
+            revisions.append(json.loads(written)["header"]["revision"])
+            # The amount has a resolution of one second.
+            time.sleep(1)
+            namespace.deploy(values)
+            again = pods.command(namespace.template()["spec"]["initContainers"][0])
+            require(again == restore, "an upgrade changes the amount, so the members could restore different revisions")
+        namespace.uninstall()
+    require(revisions[1] > revisions[0] > 1_000_000_000, f"the first writes have the revisions {revisions}")
 
 
 def anonymous_ports(_: Namespace) -> None:
@@ -474,7 +503,7 @@ def bitnami(namespace: Namespace) -> None:
 CHECKS = {
     check.__name__: check
     for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, spread, first_start, peer_certificate, twin,
-                  plain_peers, restore_revision, anonymous_ports, manifest_guard, rendered_guard, guard_without_jobs, bitnami)
+                  plain_peers, restore_revision, second_restore, anonymous_ports, manifest_guard, rendered_guard, guard_without_jobs, bitnami)
 }
 
 

@@ -49,7 +49,7 @@ def kustomize(release: Release) -> None:
     lose_all_volumes(release)
 
     release.kubectl("delete", "--cascade=foreground", "statefulsets,cronjobs,jobs,configmaps,pvc", "--selector=app=quorate")
-    restore = render(release, *settings, "backup.existingClaim=archive", "restore.snapshot=/backup/saved.db")
+    restore = render(release, *settings, "backup.existingClaim=archive", "restore.snapshot=/backup/saved.db", "restore.bumpRevision=1000000000")
     release.kubectl("apply", "--server-side", "--force-conflicts", "--filename=-", stdin=restore)
     release.acknowledged = saved
     release.verify("restore a snapshot", 3)

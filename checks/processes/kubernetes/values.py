@@ -54,7 +54,7 @@ OTHERS = {
     "resources": {"limits": {"memory": "256Mi", "cpu": 2}},
     "tls": {"secretName": "certificate", "clientCertAuth": False},
     "backup": {"to": "s3://bucket/a", "credentialsSecret": "store", "refuseEmptyStart": False},
-    "restore": {"from": "s3://bucket/a", "at": 2000000017, "timeline": "19645c079e331021"},
+    "restore": {"from": "s3://bucket/a", "at": 2000000017, "timeline": "19645c079e331021", "bumpRevision": 1000000000},
     "serviceAccountName": "backups",
     "priorityClassName": "high",
     "nodeSelector": {"disk": "ssd"},

@@ -107,7 +107,8 @@ restore:
   # With backup.keySecret: the archive or the snapshot is not encrypted.
   allowUnencrypted: false
   # Raise the revision by this much and compact the history, so that clients notice the restore. 0 does neither.
-  bumpRevision: 1000000000
+  # `auto` grows with the time, so that a second restore of the same data begins above the revisions of the first.
+  bumpRevision: auto
 
 # Makes `helm install` copy and follow a running etcd. With authentication, auth.rootPasswordSecret must have etcd's password.
 migrate:

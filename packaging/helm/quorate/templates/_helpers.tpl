@@ -154,6 +154,20 @@ http{{ if or (include "quorate.tlsSecret" .) (include "quorate.peerSecret" .) }}
 {{- end -}}
 {{- end -}}
 
+{{/* Not empty if there is a restore, and the chart chooses how far it raises the revision. */}}
+{{- define "quorate.choosesBump" -}}
+{{- $given := .Values.restore.bumpRevision -}}
+{{- if and (include "quorate.restore" .) (or (kindIs "invalid" $given) (kindIs "string" $given)) }}true{{ end -}}
+{{- end -}}
+
+{{/*
+The amount for a restore that begins now: 1,000,000,000, and 100,000 for each second since 2026. Only the clock shows an
+earlier restore of the same data. A higher rate would soon exceed the 14 digits that clients in Lua print exactly.
+*/}}
+{{- define "quorate.bumpNow" -}}
+{{- sub (now | unixEpoch) 1767225600 | max 0 | mul 100000 | add 1000000000 -}}
+{{- end -}}
+
 {{/* Lets client commands in a container reach the members over TLS. */}}
 {{- define "quorate.clientTlsEnv" -}}
 - {name: ETCDCTL_CACERT, value: /tls/ca.crt}

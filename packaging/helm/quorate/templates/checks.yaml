@@ -107,6 +107,10 @@
 {{- end }}
 {{- end }}
 
+{{- if and (include "quorate.choosesBump" .) (include "quorate.isOnlyRendered" .) }}
+{{- fail (printf "each rendering would raise the revision by another amount, but all members need the same: set restore.bumpRevision=%s for this restore, and remove it with the other restore values" (include "quorate.bumpNow" .)) }}
+{{- end }}
+
 {{- /* The rest inspects the cluster, so `helm template` skips it. */}}
 {{- $deployed := dig "data" dict (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-deployed" $name)) }}
 {{- if and $restore .Release.IsInstall }}

@@ -9,3 +9,8 @@ data:
   members: {{ include "quorate.members" . | quote }}
   restore: {{ include "quorate.restore" . | quote }}
   migrate: {{ include "quorate.migrateFrom" . | quote }}
+  {{- if include "quorate.choosesBump" . }}
+  # Chosen once, since all members must restore with the same amount.
+  {{- $deployed := lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-deployed" (include "quorate.name" .)) }}
+  bumpRevision: {{ dig "data" "bumpRevision" (include "quorate.bumpNow" .) $deployed | quote }}
+  {{- end }}

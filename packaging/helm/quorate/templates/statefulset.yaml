@@ -78,19 +78,25 @@ spec:
             {{- with .Values.restore.timeline }}
             - --backup={{ . }}
             {{- end }}
-            {{- with .Values.restore.bumpRevision }}
-            - --bump-revision={{ int64 . }}
+            {{- if include "quorate.choosesBump" . }}
+            - --bump-revision=$(BUMP_REVISION)
             - --mark-compacted
-            {{- else }}
-            {{- if and (eq (toString .Values.restore.bumpRevision) "0") (not (include "quorate.keepsRevision" .)) }}
+            {{- else if .Values.restore.bumpRevision }}
+            - --bump-revision={{ int64 .Values.restore.bumpRevision }}
+            - --mark-compacted
+            {{- else if not (include "quorate.keepsRevision" .) }}
             - --bump-revision=0
-            {{- end }}
             {{- end }}
             {{- include "quorate.memberFlags" . | nindent 12 }}
           env:
             - name: POD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
+            {{- if include "quorate.choosesBump" . }}
+            - name: BUMP_REVISION
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}-deployed, key: bumpRevision}
+            {{- end }}
             {{- with .Values.extraEnv }}
             {{- toYaml . | nindent 12 }}
             {{- end }}
