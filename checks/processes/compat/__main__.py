@@ -1,5 +1,5 @@
 """Checks that the working tree is compatible with the released versions: its public Rust API, their stored data, a
-rolling upgrade under load, and one with a witness.
+rolling upgrade under load, one with a witness, and one with TLS and authentication.
 
 The first two use the files in `fixtures`. The upgrades and `--record` build the releases from the git history into target/compat.
 The exit code is 1 if a check fails.
@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from checks.processes.compat import releases, stored, takeovers, upgrade
+from checks.processes.compat import releases, secured, stored, takeovers, upgrade
 from checks.processes.compat.api import Api, Promise, breaking_changes
 
 ACCEPTED = Path(__file__).with_name("accepted.txt")
@@ -21,6 +21,8 @@ WITHOUT_DATA = ("0.1.0", "0.1.1")
 WITHOUT_WITNESS = (*WITHOUT_DATA, "0.1.2", "0.2.0")
 # From this release on, only the names in the user documentation are promised, not every public item.
 WITHOUT_API = ("0.4.0",)
+# `secured` follows the changelog's steps for an upgrade from this release.
+WITHOUT_STEPS = tuple(version for version in releases.RELEASES if version != "0.4.0")
 Scenario = Callable[[str, Path, Path], tuple[str, list[str]]]
 current_documentation = functools.cache(releases.current_documentation)
 current_binary = functools.cache(releases.current_binary)
@@ -67,7 +69,7 @@ def prebuilt(argument: str) -> tuple[str, Path]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m checks.processes.compat", description=__doc__)
-    parser.add_argument("--only", action="append", choices=["api", "data", "upgrade", "witness"], help="run this check only")
+    parser.add_argument("--only", action="append", choices=["api", "data", "upgrade", "witness", "secured"], help="run this check only")
     parser.add_argument("--record", action="store_true", help="write the fixtures of the releases instead")
     parser.add_argument("--release", action="append", choices=list(releases.RELEASES), help="check against this version only")
     parser.add_argument("--binary", action="append", default=[], type=prebuilt, metavar="VERSION=PATH", help="a prebuilt release")
@@ -78,13 +80,14 @@ def main() -> int:
         "data": lambda version: check_data(version, options.current),
         "upgrade": lambda version: check_upgrade(upgrade.check, version, dict(options.binary).get(version), options.current),
         "witness": lambda version: check_upgrade(takeovers.check, version, dict(options.binary).get(version), options.current),
+        "secured": lambda version: check_upgrade(secured.check, version, dict(options.binary).get(version), options.current),
     }
     failed = False
     for name in options.only or checks:
         for version in options.release or releases.RELEASES:
-            if version in {"api": WITHOUT_API, "data": WITHOUT_DATA, "witness": WITHOUT_WITNESS}.get(name, ()):
+            if version in {"api": WITHOUT_API, "data": WITHOUT_DATA, "witness": WITHOUT_WITNESS, "secured": WITHOUT_STEPS}.get(name, ()):
                 continue
-            if options.record and name in ("upgrade", "witness"):
+            if options.record and name in ("upgrade", "witness", "secured"):
                 continue
             summary, problems = record(name, version, dict(options.binary).get(version)) if options.record else checks[name](version)
             print(f"{name} {version}: {'FAILED' if problems else 'ok'} ({summary})", *problems, sep="\n  ", flush=True)
