@@ -22,7 +22,7 @@ use crate::host::work::catch_panic;
 use crate::machine_failure;
 use seal::{Origin, Sealer, Source, Unsealer};
 
-/// A restore skips this many indexes, since the lost cluster may have given some of them to clients.
+/// A restore or recovery skips this many indexes, since the lost cluster may have given some of them to clients.
 const SKIPPED_INDEXES: u64 = 1_000_000_000;
 
 /// Replay lets the state machine flush after this many entries, which bounds its memory.
@@ -220,7 +220,7 @@ pub fn restore<S: StateMachine>(
     })
 }
 
-/// Moves a restored machine past the indexes that its original may have used, and returns its new position.
+/// Moves a restored or recovered machine past the indexes that its original may have used, and returns its new position.
 pub(crate) fn skip_lost_indexes(machine: &mut impl StateMachine) -> io::Result<LogId> {
     let last = machine.applied();
     let index = last.index.0.checked_add(SKIPPED_INDEXES);

@@ -240,7 +240,7 @@ pub(crate) fn open_log(
     dir: &Path,
 ) -> Result<(Wal, Boot), StartError> {
     // Opening may drop a segment that a recovery has kept.
-    let disk = StateDisk::offline(disk.clone());
+    let disk: Arc<dyn Disk> = StateDisk::offline(disk.clone());
     open_log_with(identity, &disk, dir, Shrink::default())
 }
 

@@ -6,6 +6,9 @@
 //! entries *after* the end of this log, these are lost for good, and nobody can say whether there were any.
 //! If one of the other members comes back, the new cluster refuses it, since it has another id.
 //!
+//! The lost entries' indexes may be in use as fencing tokens. So a recovery applies the whole log to the state machine,
+//! and begins the new log 1,000,000,000 indexes later, as a [restore](crate::backup::restore) does.
+//!
 //! The new cluster has no second copy to repair from, so a recovery first [verifies](verify) the state machine.
 //! Later members get that state, even if it has diverged from the log. If a comparison has disputed it, the log is kept:
 //! its segments are later renamed to `wal-N.kept` instead of being deleted.
@@ -90,7 +93,7 @@ pub struct Recovered {
     pub cluster: u64,
     /// Its only member.
     pub id: NodeId,
-    /// Its first own entry, after the end of the old log.
+    /// Its first own entry, after the end of the old log. The skipped indexes follow it.
     pub first: LogId,
     /// The data from which it was made.
     pub before: Remains,
@@ -180,11 +183,7 @@ pub fn inspect<S: StateMachine>(
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Remains, RecoverError> {
-    if !fs::is_dir(dir) {
-        return Err(RecoverError::Nothing);
-    }
-    let (disk, _lock) = open_directory(dir)?;
-    inspect_on(disk, dir, open)
+    with_directory(dir, |disk| inspect_on(disk, dir, open))
 }
 
 /// Like [`inspect`], for the application's own disk. `dir` only appears in errors.
@@ -212,12 +211,15 @@ pub fn verify<S: StateMachine>(
 }
 
 /// Makes a member of `cluster` the only member of a new cluster, in its data directory. It touches neither
-/// the directory of a running node nor a damaged one. After a crash the directory belongs either to the old
-/// cluster or to the new one, and the next start completes the change.
+/// the directory of a running node nor a damaged one. The state machine applies the whole log, and then gets one
+/// call of [`skip`](StateMachine::skip) for all indexes that the lost members may have used.
+///
+/// After a crash or an error while writing ([`StartError::Io`]), no node starts on a half-changed directory. Call this
+/// function again, with the same `cluster`.
 ///
 /// # Errors
-/// As [`verify`], and if the directory does not belong to that cluster. After an error while
-/// writing ([`StartError::Io`]) it may belong to either cluster: [`inspect`] says which.
+/// As [`verify`], if the directory does not belong to that cluster, and if the state machine fails or cannot save its
+/// state. [`Recovery::reuse_indexes`] works without saving it.
 pub fn recover<S: StateMachine>(
     dir: &Path,
     cluster: u64,
@@ -242,15 +244,15 @@ pub fn recover_on<S: StateMachine>(
 /// Like [`recover`], and also changes the state with which the new cluster begins. For example, it may raise a
 /// counter beyond the values that the lost members may have handed out.
 ///
-/// `amend` gets the state machine after it has applied the whole log. It records its change as the effect of
-/// one or more further entries of the same term, makes them durable, and returns the last of them. The log then
-/// starts after that entry.
+/// `amend` gets the state machine after it has applied the whole log and skipped the lost indexes. It records its change
+/// as the effect of one or more entries after [`applied`](StateMachine::applied), in the same term, makes them durable,
+/// and returns the last of them. The log then starts after that entry.
 ///
 /// After a crash or an error while writing, no node starts on the directory until this function or [`recover`]
 /// has been called again, with the same `cluster`. `amend` may then find its earlier change.
 ///
 /// # Errors
-/// As [`recover`], those of `amend`, and if the member was stopped while it installed a snapshot.
+/// As [`recover`], and those of `amend`.
 pub fn recover_and_amend<S: StateMachine>(
     dir: &Path,
     cluster: u64,
@@ -280,6 +282,7 @@ pub fn recover_and_amend_on<S: StateMachine>(
 pub struct Recovery {
     cluster: u64,
     keeps_members: bool,
+    reuses_indexes: bool,
 }
 
 impl Recovery {
@@ -288,6 +291,7 @@ impl Recovery {
         Recovery {
             cluster,
             keeps_members: false,
+            reuses_indexes: false,
         }
     }
 
@@ -296,6 +300,16 @@ impl Recovery {
     /// places by themselves, whether they are empty or still have data of the former cluster.
     pub fn keep_members(mut self, keep: bool) -> Recovery {
         self.keeps_members = keep;
+        self
+    }
+
+    /// Continues the log directly after its last entry, so that **new entries get the indexes of lost ones**. This is
+    /// only safe if no client keeps an index, such as a fencing token or the position of a subscription.
+    ///
+    /// [`run`](Recovery::run) then leaves the log in place and does not save the state, so it also recovers a state that
+    /// cannot be saved. An amending recovery then refuses a member that was stopped while it installed a snapshot.
+    pub fn reuse_indexes(mut self, reuse: bool) -> Recovery {
+        self.reuses_indexes = reuse;
         self
     }
 
@@ -308,11 +322,12 @@ impl Recovery {
         dir: &Path,
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
     ) -> Result<Recovered, RecoverError> {
-        self.run_checked(dir, open, None)
+        with_directory(dir, |disk| self.run_on(disk, dir, open, None))
     }
 
-    /// Like [`run`](Recovery::run). With an `empty` machine to replay the log into, this also keeps the log after a
-    /// divergence that no comparison has found.
+    /// Like [`run`](Recovery::run), for the server. With an `empty` machine to replay the log into, this also keeps the
+    /// log after a divergence that no comparison has found. It reuses indexes, since the server's clients see only
+    /// revisions, and its backup continues by index.
     #[doc(hidden)]
     pub fn run_checked<S: StateMachine>(
         self,
@@ -320,11 +335,9 @@ impl Recovery {
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         empty: Option<Empty<S>>,
     ) -> Result<Recovered, RecoverError> {
-        if !fs::is_dir(dir) {
-            return Err(RecoverError::Nothing);
-        }
-        let (disk, _lock) = open_directory(dir)?;
-        self.run_on(disk, dir, open, empty)
+        with_directory(dir, |disk| {
+            self.reuse_indexes(true).run_on(disk, dir, open, empty)
+        })
     }
 
     /// See [`recover_and_amend`].
@@ -337,7 +350,7 @@ impl Recovery {
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         amend: impl FnOnce(S) -> io::Result<LogId>,
     ) -> Result<Recovered, RecoverError> {
-        self.run_checked_and_amend(dir, open, None, amend)
+        with_directory(dir, |disk| self.run_and_amend_on(disk, dir, open, amend, None))
     }
 
     /// See [`run_checked`](Recovery::run_checked).
@@ -349,11 +362,10 @@ impl Recovery {
         empty: Option<Empty<S>>,
         amend: impl FnOnce(S) -> io::Result<LogId>,
     ) -> Result<Recovered, RecoverError> {
-        if !fs::is_dir(dir) {
-            return Err(RecoverError::Nothing);
-        }
-        let (disk, _lock) = open_directory(dir)?;
-        self.run_and_amend_on(disk, dir, open, amend, empty)
+        with_directory(dir, |disk| {
+            self.reuse_indexes(true)
+                .run_and_amend_on(disk, dir, open, amend, empty)
+        })
     }
 
     fn run_on<S: StateMachine>(
@@ -363,7 +375,10 @@ impl Recovery {
         open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
         empty: Option<Empty<S>>,
     ) -> Result<Recovered, RecoverError> {
-        let disk = StateDisk::offline(disk);
+        if !self.reuses_indexes {
+            return self.run_and_amend_on(disk, dir, open, |machine| Ok(machine.applied()), empty);
+        }
+        let disk: Arc<dyn Disk> = StateDisk::offline(disk);
         let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
         examined.choose_state(&disk, dir, empty)?;
@@ -383,31 +398,55 @@ impl Recovery {
         amend: impl FnOnce(S) -> io::Result<LogId>,
         empty: Option<Empty<S>>,
     ) -> Result<Recovered, RecoverError> {
-        let disk = StateDisk::offline(disk);
+        let states = StateDisk::offline(disk);
+        let disk: Arc<dyn Disk> = states.clone();
         let mut examined = examine(&disk, dir, |disk| intact::open(disk, open))?;
         examined.confirm(self.cluster)?;
-        let [MachineOp::Level(level)] = examined.first_ops[..] else {
-            return Err(RecoverError::Open(StartError::Boot {
-            dir: dir.to_owned(),
-            why: "the member was stopped while it installed a snapshot: start it so that it finishes, stop \
-                  it, and run the recovery again"
-                .into(),
-        }));
+        let level = match &examined.first_ops[..] {
+            [MachineOp::Level(level)] => *level,
+            [MachineOp::Restore(meta), MachineOp::Level(level)] if !self.reuses_indexes => {
+                amend::finish_install(&states, &mut examined.machine, meta.last).map_err(StartError::io(
+                    format!("install the staged snapshot in {}", dir.display()),
+                ))?;
+                *level
+            }
+            _ => {
+                let why = "the member was stopped while it installed a snapshot: start it so that it finishes, \
+                           stop it, and run the recovery again";
+                let (dir, why) = (dir.to_owned(), why.into());
+                return Err(StartError::Boot { dir, why }.into());
+            }
         };
         examined.choose_state(&disk, dir, empty)?;
         amend::mark(&*disk, self.cluster).map_err(cannot_write(dir))?;
         let recovered = examined.replace_cluster(&*disk, dir, self)?;
         let (mut wal, log) = open_log(&mut examined.identity, &disk, dir)?;
-        let log = log.survey().map_err(unusable(dir))?;
+        let mut log = log.survey().map_err(unusable(dir))?;
         let mut machine = examined.machine;
-        let amended = amend::apply_log(&mut machine, &wal, log.last, level)
-            .and_then(|()| amend(machine))
-            .map_err(StartError::io(format!("change the state in {}", dir.display())))?;
+        let cannot_change = || StartError::io(format!("change the state in {}", dir.display()));
+        if self.reuses_indexes {
+            amend::apply_log(&mut machine, &wal, log.last, level).map_err(cannot_change())?;
+        } else {
+            log.last = amend::apply_and_skip(&mut machine, &wal, log.last, level).map_err(cannot_change())?;
+        }
+        let amended = amend(machine).map_err(cannot_change())?;
         amend::compact(&mut wal, &log, amended)
             .and_then(|()| amend::unmark(&*disk))
             .map_err(cannot_write(dir))?;
         Ok(recovered)
     }
+}
+
+/// Runs `work` while the directory is locked. It does not create a missing one.
+fn with_directory<T>(
+    dir: &Path,
+    work: impl FnOnce(Arc<dyn Disk>) -> Result<T, RecoverError>,
+) -> Result<T, RecoverError> {
+    if !fs::is_dir(dir) {
+        return Err(RecoverError::Nothing);
+    }
+    let (disk, _lock) = open_directory(dir)?;
+    work(disk)
 }
 
 fn cannot_write(dir: &Path) -> impl FnOnce(io::Error) -> StartError {

@@ -6,11 +6,14 @@ use std::path::Path;
 use std::sync::Arc;
 
 use common::*;
-use quorate::recover::{self, RecoverError};
+use quorate::recover::{self, RecoverError, Recovery};
 use quorate::*;
 use quorate_conformance::{CrashDisk, MemDisk};
 use quorate_node::handshake::{AUTOMATIC_LEVEL, FEATURE_LEVEL};
 use quorate_node::history::HistoryFile;
+
+/// The number of indexes that a recovery leaves out.
+const SKIPPED: u64 = 1_000_000_000;
 
 /// A cluster with the sum 7. One member is left and stopped. Its log has a further command 8 that no other
 /// member has.
@@ -166,17 +169,29 @@ async fn a_crash_during_a_recovery_leaves_the_old_cluster_or_the_new() {
         assert!(cut || result.is_ok(), "{result:?}");
         medium.power_off().unwrap();
 
-        let after = recover::inspect_on(medium.mount().unwrap(), dir, Sum::open).unwrap();
+        let disk = medium.mount().unwrap();
+        let is_unfinished = disk.list().unwrap().contains(&"quorate-recovering".to_owned());
+        let mut after = recover::inspect_on(disk.clone(), dir, Sum::open).unwrap();
         if after.cluster == CLUSTER {
             assert!(cut, "what was reported done is undone");
             assert_eq!(after, before);
             old += 1;
             // It can be tried again.
-            let again = recover::recover_on(medium.mount().unwrap(), dir, CLUSTER, Sum::open);
+            let again = recover::recover_on(disk, dir, CLUSTER, Sum::open);
             assert_eq!(again.unwrap().before, before);
         } else {
+            if is_unfinished {
+                assert!(cut, "what was reported done is undone");
+                recover::recover_on(disk.clone(), dir, CLUSTER, Sum::open).unwrap();
+                after = recover::inspect_on(disk.clone(), dir, Sum::open).unwrap();
+            }
             assert_eq!(after.membership.voters, [NodeId(id)].into());
-            assert_eq!(after.last_log.index, before.last_log.index.next());
+            let added = after.last_log.index.0 - before.last_log.index.0;
+            assert!(
+                added == SKIPPED + 1 || (is_unfinished && added > SKIPPED),
+                "{added}"
+            );
+            assert_eq!(Sum::open(disk).unwrap().sum, 15);
             assert_eq!((after.commit, after.uncommitted()), (after.last_log.index, 0));
             new += 1;
         }
@@ -275,11 +290,12 @@ async fn an_amending_recovery_replays_each_command_at_its_feature_level() {
 
 #[tokio::test]
 async fn no_recovery_lets_a_member_replay_the_log_and_each_keeps_that_of_a_disputed_state() {
+    const COMMAND: u64 = 0x0123_4567_89ab_cdef;
     for (kind, is_disputed) in [(0, false), (0, true), (1, true), (2, true)] {
         let dir = TempDir::new();
         let dir = dir.path();
         let node = start(alone(dir), Sum::open).await.unwrap();
-        within(node.0.propose(add(1))).await.unwrap();
+        within(node.0.propose(add(COMMAND))).await.unwrap();
         stop(node).await;
         let disk = Arc::new(DirDisk::open(dir).unwrap());
         let mut history = HistoryFile::load(&*disk).unwrap().unwrap();
@@ -294,13 +310,129 @@ async fn no_recovery_lets_a_member_replay_the_log_and_each_keeps_that_of_a_dispu
         let mut config = alone(dir);
         config.cluster = recovered.unwrap().cluster;
         let node = start(config, Sum::open).await.unwrap();
-        assert_eq!(sum_at(&node.0).await, 1);
+        assert_eq!(sum_at(&node.0).await, COMMAND);
         assert!(node.0.log_reader().read(Index(1), Index(1), 1).await.is_err());
         stop(node).await;
 
-        assert_eq!(dir.join("wal-0000000000000001.kept").exists(), is_disputed);
+        let kept = dir.join("wal-0000000000000001.kept");
+        assert_eq!(kept.exists(), is_disputed);
+        if is_disputed {
+            // The placeholder is empty until the log drops the segment.
+            let segment = std::fs::read(kept.with_extension("")).or_else(|_| std::fs::read(kept));
+            assert!(segment.unwrap().windows(8).any(|bytes| bytes == add(COMMAND)));
+        }
         assert!(!dir.join("wal-0000000000000002.kept").exists(), "it is unused");
     }
+}
+
+#[tokio::test]
+async fn a_recovery_skips_the_indexes_of_lost_entries_unless_it_is_told_to_reuse_them() {
+    for kind in 0..6 {
+        let dir = TempDir::new();
+        let dir = dir.path();
+        let node = start(alone(dir), Sum::open).await.unwrap();
+        within(node.0.propose(add(1))).await.unwrap();
+        stop(node).await;
+
+        let (recovery, amend) = (Recovery::of(CLUSTER), |sum: Sum| Ok(sum.applied()));
+        let (recovered, skipped) = match kind {
+            0 => (recover::recover(dir, CLUSTER, Sum::open), SKIPPED),
+            1 => (recovery.keep_members(true).run(dir, Sum::open), SKIPPED),
+            2 => (
+                recover::recover_and_amend(dir, CLUSTER, Sum::open, amend),
+                SKIPPED,
+            ),
+            3 => (recovery.reuse_indexes(true).run(dir, Sum::open), 0),
+            // These are the server's.
+            4 => (recovery.run_checked(dir, Sum::open, None), 0),
+            _ => (recovery.run_checked_and_amend(dir, Sum::open, None, amend), 0),
+        };
+        let recovered = recovered.unwrap();
+        let last = recover::inspect(dir, Sum::open).unwrap().last_log;
+        assert_eq!(last.index.0, recovered.first.index.0 + skipped, "kind {kind}");
+
+        let mut config = alone(dir);
+        config.cluster = recovered.cluster;
+        let node = start(config, Sum::open).await.unwrap();
+        assert_eq!(sum_at(&node.0).await, 1);
+        if skipped > 0 {
+            let lost = recovered.first.index;
+            let read = node.0.log_reader().read(lost, lost, 1).await;
+            assert!(matches!(read, Err(LogReadError::Compacted { .. })), "{read:?}");
+        }
+        stop(node).await;
+    }
+}
+
+#[tokio::test]
+async fn a_state_that_cannot_be_saved_is_recovered_by_reusing_indexes() {
+    let (mut cluster, id) = remains().await;
+    let dir = cluster.dirs[&id].path();
+    let disk = quorate_testkit::hooked(DirDisk::open(dir).unwrap(), |name, _| match name {
+        "sum.new" => Err(std::io::ErrorKind::StorageFull.into()),
+        _ => Ok(()),
+    });
+    recover::recover_on(disk, dir, CLUSTER, Sum::open).unwrap_err();
+    assert!(recover::is_interrupted(dir));
+
+    let saved = std::fs::read(dir.join("sum")).ok();
+    let recovered = Recovery::of(CLUSTER).reuse_indexes(true).run(dir, Sum::open);
+    assert_eq!(std::fs::read(dir.join("sum")).ok(), saved);
+    let mut config = cluster.config(id);
+    config.cluster = recovered.unwrap().cluster;
+    cluster.start_with(id, config, None).await;
+    assert_eq!(sum_at(cluster.handle(id)).await, 15);
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
+async fn a_member_that_has_stopped_while_it_installed_a_snapshot_is_recovered() {
+    let mut cluster = Cluster::start(1).await;
+    reach(cluster.handle(1), add(7), 7).await;
+    cluster.stop(1).await;
+    // After a recovery, a new member needs a snapshot.
+    let former = recover::recover(cluster.dirs[&1].path(), CLUSTER, Sum::open).unwrap();
+    let mut config = cluster.config(1);
+    config.cluster = former.cluster;
+    cluster.start_with(1, config, None).await;
+    assert_eq!(sum_at(cluster.handle(1)).await, 7);
+
+    let address = cluster.prepare_member(2);
+    let added = MemberChange::AddLearner {
+        id: NodeId(2),
+        promote: Promote::WhenCaughtUp,
+        member: Member::from(&address),
+    };
+    let knows = |now: &Membership| now.members.contains_key(&NodeId(2));
+    change_when_ready(&cluster, 1, vec![added], false, knows).await;
+    let joined = join_when_reachable(&[cluster.addresses[&NodeId(1)].clone()], &[address]).await;
+    let config = Config {
+        cluster: joined.cluster,
+        members: joined.members,
+        join: true,
+        ..cluster.config(2)
+    };
+    let dir = cluster.dirs[&2].path().to_owned();
+    let disk = quorate_testkit::hooked(DirDisk::open(&dir).unwrap(), |name, _| match name {
+        "sum.new" => Err(std::io::Error::other("the restore is interrupted")),
+        _ => Ok(()),
+    });
+    cluster.start_with(2, config, Some(disk)).await;
+    let survivor = cluster.members.remove(&2).unwrap();
+    let why = fate(survivor.running).await;
+    assert!(matches!(why, Fatal::Machine(_)), "{why}");
+    survivor.runtime.shutdown_background();
+    cluster.stop(1).await;
+
+    let recovered = recover::recover(&dir, former.cluster, Sum::open).unwrap();
+    assert_eq!(recovered.before.applied, LogId::ZERO);
+    let last = recover::inspect(&dir, Sum::open).unwrap().last_log;
+    assert_eq!(last.index.0, recovered.first.index.0 + SKIPPED);
+    let mut config = cluster.config(2);
+    config.cluster = recovered.cluster;
+    cluster.start_with(2, config, None).await;
+    assert_eq!(sum_at(cluster.handle(2)).await, 7);
+    cluster.stop_all().await;
 }
 
 #[tokio::test]

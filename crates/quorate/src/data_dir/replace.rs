@@ -142,7 +142,7 @@ impl StateDisk {
         self.own.replica.is_some()
     }
 
-    fn recorded_disposal(&self) -> Disposal {
+    pub(crate) fn recorded_disposal(&self) -> Disposal {
         let is_disputed = if self.is_replica() {
             dispute::is_recorded(&*self.disk).unwrap_or(true)
         } else {
@@ -152,7 +152,7 @@ impl StateDisk {
     }
 
     /// The disk for a tool that writes to the directory of a stopped member.
-    pub(crate) fn offline(disk: Arc<dyn Disk>) -> Arc<dyn Disk> {
+    pub(crate) fn offline(disk: Arc<dyn Disk>) -> Arc<StateDisk> {
         let states = StateDisk::new(disk);
         states.note(states.recorded_disposal());
         Arc::new(states)

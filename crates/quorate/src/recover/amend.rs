@@ -10,14 +10,16 @@ use std::time::Duration;
 
 use quorate_base::{Disk, LogId, StateMachine};
 use quorate_env::fs;
-use quorate_node::Survey;
 use quorate_node::entry::{Content, Entry};
 use quorate_node::stored::{LogStart, Origin, state_record};
+use quorate_node::{Survey, staging};
 use quorate_raft::{HardState, SnapMeta};
 use quorate_wal::Wal;
 
-use crate::backup::{flush, replay};
+use crate::backup::{flush, replay, skip_lost_indexes};
+use crate::data_dir::replace::StateDisk;
 use crate::error::StartError;
+use crate::machine_failure;
 use crate::start::open_directory;
 
 /// Contains the ID of the cluster that is being recovered, in little-endian order.
@@ -81,6 +83,26 @@ pub(super) fn unmark(disk: &dyn Disk) -> io::Result<()> {
     disk.sync_dir()
 }
 
+/// Restores the staged snapshot of the entry `at`, as the next start would. This is valid in the former cluster too.
+pub(super) fn finish_install(disk: &StateDisk, machine: &mut impl StateMachine, at: LogId) -> io::Result<()> {
+    let replacement = disk.replace(machine, disk.recorded_disposal(), false)?;
+    staging::restore(disk, |staged| machine.restore(at, staged))?;
+    drop(replacement);
+    machine_failure::end_batch(machine)
+}
+
+/// Like [`apply_log`], and also skips the indexes of lost entries. Returns the machine's new position.
+pub(super) fn apply_and_skip(
+    machine: &mut impl StateMachine,
+    wal: &Wal,
+    last: LogId,
+    level: u32,
+) -> io::Result<LogId> {
+    replay_log(machine, wal, last, level)?;
+    let raised = skip_lost_indexes(machine)?;
+    flush(machine, FLUSH_TIMEOUT).map(|()| raised)
+}
+
 /// Applies the entries up to `last`, durably. `level` is the feature level at the machine's last entry.
 pub(super) fn apply_log(
     machine: &mut impl StateMachine,
@@ -92,7 +114,7 @@ pub(super) fn apply_log(
     flush(machine, FLUSH_TIMEOUT)
 }
 
-/// The same, without making them durable. Returns the feature level at `last`.
+/// Like [`apply_log`], without making the entries durable. Returns the feature level at `last`.
 pub(super) fn replay_log(
     machine: &mut impl StateMachine,
     wal: &Wal,

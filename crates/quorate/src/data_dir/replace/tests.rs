@@ -255,7 +255,7 @@ fn a_dropped_segment_fills_its_placeholder_and_only_a_spare_one_gives_way() {
     for suffix in [KEPT_SEGMENT, SPARE_SEGMENT] {
         let held = format!("{segment}{suffix}");
         let medium = MemDisk::of(&[(held.clone(), Vec::new())].into());
-        let disk = StateDisk::offline(medium.shared());
+        let disk: Arc<dyn Disk> = StateDisk::offline(medium.shared());
         let write = |byte| disk.open(segment, true)?.write_at(0, &vec![byte; 64 << 10]);
         // The second segment is that of a later log.
         for byte in [1, 2] {
