@@ -45,6 +45,8 @@ struct Names {
     spare: &'static str,
     /// Where [`StateMachine::rebuild`] leaves the damaged state.
     damaged: &'static str,
+    /// The first bytes of the file. An application's own machine may use the same name for another format.
+    magic: &'static [u8],
 }
 
 const CHECKPOINT: &str = "checkpoint";
@@ -55,12 +57,14 @@ const STATES: [Names; 2] = [
         old: "store.displaced",
         spare: "store.spare",
         damaged: "store.corrupt",
+        magic: b"QKVSTORE",
     },
     Names {
         current: CHECKPOINT,
         old: "checkpoint.displaced",
         spare: "checkpoint.spare",
         damaged: "checkpoint.damaged",
+        magic: b"QCHKPNT",
     },
 ];
 
@@ -222,7 +226,9 @@ impl StateDisk {
         const STAGING: &str = "quorate-outvoted.new";
         let (at, files) = (machine.applied(), self.disk.list()?);
         let is_known = |names: &Names| has(&files, names.current) || has(&files, names.damaged);
-        if at == LogId::ZERO || self.own.uses_checkpoint.load(SeqCst) || STATES.iter().any(is_known) {
+        let is_foreign = |names: &Names| has(&files, names.current) && !self.has_magic(names);
+        let keeps_itself = self.own.uses_checkpoint.load(SeqCst) || STATES.iter().any(is_known);
+        if at == LogId::ZERO || (keeps_itself && !STATES.iter().any(is_foreign)) {
             return Ok(false);
         }
         let name = format!("snapshot-{}-{}", at.term.0, at.index.0);
@@ -249,6 +255,13 @@ impl StateDisk {
             "keeping the replaced state as `{name}.outvoted-N`: it may have writes that the cluster lacks"
         );
         Ok(true)
+    }
+
+    /// False also for a directory or an unreadable file, since a needless snapshot loses nothing.
+    fn has_magic(&self, names: &Names) -> bool {
+        let mut head = vec![0; names.magic.len()];
+        let file = self.disk.open(names.current, false);
+        file.and_then(|file| file.read_at(0, &mut head)).is_ok() && head == names.magic
     }
 
     /// Renames the complete file `new` to the state's file. After an error this may be repeated.

@@ -377,12 +377,23 @@ impl StateMachine for Overwrites {
 #[tokio::test]
 async fn an_outvoted_state_in_the_machines_own_storage_is_kept_as_a_snapshot() {
     for (is_replica, is_repair) in [(false, false), (false, true), (true, false), (true, true)] {
-        for disposal in [Disposal::Keep, Disposal::Spare] {
+        for (disposal, file, content, is_kept) in [
+            (Disposal::Keep, "state", "my own format", true),
+            (Disposal::Spare, "state", "my own format", false),
+            (Disposal::Keep, "store", "my own format", true),
+            (Disposal::Keep, "store", "short", true),
+            (Disposal::Keep, "checkpoint", "my own format", true),
+            // These machines keep their files.
+            (Disposal::Keep, "store", "QKVSTORE", false),
+            (Disposal::Keep, "checkpoint", "QCHKPNT\x01", false),
+        ] {
             let medium = MemDisk::default();
             let mut disk = StateDisk::new(medium.shared());
             if is_replica {
                 disk = disk.for_replica((GroupId(1), NodeId(1)), Arc::new(disk.clone()));
             }
+            let state = disk.open(file, true).unwrap();
+            state.write_at(0, content.as_bytes()).unwrap();
             stage_snapshot(medium.shared());
             let (level, expected) = (1, 7);
             let op = FlushOp::Replace {
@@ -397,8 +408,8 @@ async fn an_outvoted_state_in_the_machines_own_storage_is_kept_as_a_snapshot() {
                 let state = crate::backup::seal::Unsealer::open(&bytes[..], LogId::new(1, 5));
                 io::read_to_string(state.unwrap()).unwrap()
             });
-            let expected = (disposal == Disposal::Keep).then_some("outvoted");
-            assert_eq!(kept.as_deref(), expected, "{is_replica}, {is_repair}");
+            let expected = is_kept.then_some("outvoted");
+            assert_eq!(kept.as_deref(), expected, "{is_replica}, {is_repair}, {file}");
         }
     }
 }
