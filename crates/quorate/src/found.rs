@@ -7,7 +7,6 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use bytes::BufMut;
 use quorate_base::{Disk, Index, LogId, Term};
 use quorate_env::fs;
 use quorate_node::begun;
@@ -127,18 +126,7 @@ pub fn found(
 /// that has an ID, so the choice cannot be left to the first leader.
 fn first_history(identity: &Identity, state: u64) -> HistoryFile {
     let id = mixed(identity.cluster(), state).max(1);
-    let mut bytes = b"QUORHIS1".to_vec();
-    for number in [identity.cluster(), identity.incarnation(), id] {
-        bytes.put_u64_le(number);
-    }
-    bytes.put_u32_le(1);
-    for number in [FIRST.term.0, FIRST.index.0, FIRST.index.0, id] {
-        bytes.put_u64_le(number);
-    }
-    // The state is neither a copy nor disputed.
-    bytes.put_bytes(0, 10);
-    bytes.put_u32_le(crc32c::crc32c(&bytes));
-    HistoryFile::decode(&bytes).expect("every release reads this format")
+    HistoryFile::beginning_at(identity.cluster(), identity.incarnation(), FIRST, id)
 }
 
 /// A number that depends on all bits of both.

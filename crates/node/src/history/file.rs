@@ -12,10 +12,10 @@
 use std::io::{self, ErrorKind};
 
 use bytes::Bytes;
-use quorate_base::Disk;
 use quorate_base::disk::replace_file;
+use quorate_base::{Disk, LogId};
 
-use super::Provenance;
+use super::{Epoch, Provenance};
 use crate::codec::{Put, Reader};
 
 /// The name of the file.
@@ -47,6 +47,23 @@ impl HistoryFile {
             incarnation,
             provenance,
         }
+    }
+
+    /// The file of a cluster whose only committed entry is `first`. `id` is both the history ID and the number of that
+    /// entry's term.
+    ///
+    /// # Panics
+    /// If `id` is 0.
+    pub fn beginning_at(cluster: u64, incarnation: u64, first: LogId, id: u64) -> HistoryFile {
+        let mut provenance = Provenance::default();
+        provenance.history.set_epochs(vec![Epoch {
+            term: first.term,
+            first: first.index,
+            last: first.index,
+            number: None,
+        }]);
+        provenance.history.number_last_term(id, id);
+        HistoryFile::new(cluster, incarnation, provenance)
     }
 
     /// Reads the file, if there is one.
