@@ -124,6 +124,7 @@ pub trait StateMachine: Send + 'static {
     }
 
     /// Takes note of an entry without a command (no-op, configuration). Only the applied index changes.
+    /// A restore or a recovery skips a billion indexes with one call.
     fn skip(&mut self, at: LogId);
 
     /// Every member supports this feature level from here on, also during a rolling upgrade. So commands in

@@ -300,9 +300,10 @@ impl<S: StateMachine> Host<S> {
             // The log begins there, so a restart could not repeat the step.
             match flush(&mut machine) {
                 Flush::Done if machine.durable() >= raised.index => Ok(raised),
-                Flush::Done => Err(io::Error::other(
-                    "an urgent job has not made the restored state durable",
-                )),
+                // The machine may flush in the background.
+                Flush::Done => {
+                    crate::backup::flush(&mut machine, self.config.shutdown_timeout()).map(|()| raised)
+                }
                 Flush::NoSpace => Err(io::ErrorKind::StorageFull.into()),
                 Flush::Failed(error) => Err(error),
             }
