@@ -52,8 +52,8 @@ pub enum ArchiveError {
     Absent(String),
     /// The location lacks the timeline that the cluster has been writing there.
     #[error(
-        "the archive at {location} has vanished. If it is on a share, mount that. To begin a new backup, use \
-         another --backup-to, or delete {}",
+        "the archive at {location} has vanished. If it is on a share, mount that on all members. To begin a new \
+         backup, use another --backup-to, or delete {}",
         record.display()
     )]
     Vanished {
