@@ -62,6 +62,34 @@ pub fn export(view: ReadView, members: Vec<MemberInfo>) -> mpsc::Receiver<io::Re
     taken
 }
 
+/// Like [`export`], for a member's own store. When `outgrown` completes, the view is dropped even if the receiver does not read,
+/// and the snapshot ends with [`io::ErrorKind::TimedOut`].
+pub fn export_until(
+    view: ReadView,
+    members: Vec<MemberInfo>,
+    outgrown: impl Future<Output = quorate_replica::Error> + Send + 'static,
+) -> mpsc::Receiver<io::Result<Part>> {
+    let (mut exported, (parts, taken)) = (export(view, members), mpsc::channel(1));
+    tokio::spawn(async move {
+        let relay = async {
+            while let Some(part) = exported.recv().await
+                && parts.send(part).await.is_ok()
+            {}
+        };
+        let error = tokio::select! {
+            () = relay => return,
+            () = parts.closed() => return,
+            error = outgrown => error,
+        };
+        drop(exported);
+        // The reader may be gone, too.
+        let _ = parts
+            .send(Err(io::Error::new(io::ErrorKind::TimedOut, error)))
+            .await;
+    });
+    taken
+}
+
 fn read_error(error: quorate_kv::Error) -> io::Error {
     let kind = if error.is_closed() {
         io::ErrorKind::ConnectionAborted

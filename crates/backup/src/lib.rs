@@ -38,7 +38,7 @@ pub mod witness;
 pub mod wrapping;
 pub mod zookeeper;
 
-pub use export::{Part, export};
+pub use export::{Part, export, export_until};
 pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
 pub use live::{Granted, LiveCopy};
 pub use recover::{recover_and_bump, recover_with_bump};

@@ -6,7 +6,7 @@ use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use http_body_util::BodyExt;
 use quorate_replica::Consul;
-use quorate_replica::budget::{Link, Received, Upload};
+use quorate_replica::budget::{Holds, Link, Received, Upload};
 
 use crate::error::{Error, bad_request};
 
@@ -92,7 +92,7 @@ async fn next(body: &mut Body) -> Result<Option<Bytes>, Error> {
 async fn discard(link: &Arc<Link>, mut body: Body) -> Result<(), Error> {
     let mut discarded = 0;
     while discarded < MAX_DISCARDED_BYTES {
-        let _transfer = link.begin();
+        let _transfer = link.begin(Holds::Request);
         let Some(data) = next(&mut body).await? else {
             break;
         };

@@ -8,7 +8,7 @@ use quorate_kv::{Access, ReadView, prefix_end, reserved};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::Diagnostics;
-use quorate_member::budget::Reservation;
+use quorate_member::budget::PinnedTables;
 use quorate_member::internals::Rows;
 use quorate_member::internals::{Work, Workers};
 use quorate_member::{Caller, Error};
@@ -125,7 +125,7 @@ pub(crate) struct Scan {
 /// A step that is still running keeps these after its scan was cancelled.
 struct Held {
     view: ReadView,
-    _pins: Vec<Arc<Reservation>>,
+    _pins: PinnedTables,
     _permit: OwnedSemaphorePermit,
 }
 

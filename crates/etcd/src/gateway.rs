@@ -30,6 +30,7 @@ use quorate_proto::json;
 use quorate_proto::v3electionpb::LeaderRequest;
 use quorate_proto::v3electionpb::election_server::Election;
 use quorate_proto::v3lockpb::lock_server::Lock;
+use quorate_replica::budget::Holds;
 use quorate_replica::budget::Reservation;
 use quorate_replica::{Caller, Chunks};
 use tokio::time::{Instant, timeout_at};
@@ -87,7 +88,17 @@ async fn route(State(shared): State<Arc<Shared>>, request: Request<Body>) -> Res
         websocket::serve(api, call, request)
     } else {
         let response = serve(api.clone(), &call, request).await;
-        response.map(|body| Body::new(Outgoing::new(body, &api)))
+        response.map(|body| Body::new(Outgoing::new(body, &api).holding(holds_of(&call))))
+    }
+}
+
+/// The memory that the response to this call holds while its client does not read.
+fn holds_of(call: &str) -> Holds {
+    match call {
+        "watch" | "election/observe" => Holds::ConvertedEvents,
+        "lease/keepalive" => Holds::Nothing,
+        "maintenance/snapshot" => Holds::Snapshot,
+        _ => Holds::Response,
     }
 }
 

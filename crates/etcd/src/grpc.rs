@@ -11,6 +11,7 @@ mod health;
 mod kv;
 mod lease;
 mod maintenance;
+mod repeatable;
 pub(crate) mod slow;
 mod snapshot;
 pub(crate) mod unary;
@@ -23,13 +24,12 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body as AxumBody;
 use futures_util::future::{Either, FutureExt};
-use hyper::body::Incoming;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::health_server::HealthServer;
 use quorate_proto::v3electionpb::election_server::ElectionServer;
 use quorate_proto::v3lockpb::lock_server::LockServer;
 use quorate_replica::Caller;
-use quorate_replica::budget::{Budget, Link};
+use quorate_replica::budget::{Budget, Holds, Link};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::body::Body;
@@ -48,6 +48,7 @@ use crate::transfer::{Admitted, Outgoing};
 pub(crate) use encoder::header_of;
 pub(crate) use kv::Reply;
 pub(crate) use lease::time_to_live;
+pub use repeatable::Repeatable;
 use watch::FrameCache;
 pub(crate) use watch::FramedResponse;
 
@@ -171,7 +172,7 @@ pub fn is_grpc<B>(request: &Request<B>) -> bool {
 }
 
 /// Serves a gRPC call: the common ones on the fast path, the others through `routes`.
-pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request<Incoming>) -> GrpcResponse {
+pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request<AxumBody>) -> GrpcResponse {
     let call = unary::Call::of(&request);
     // The common calls have the address from `api`. They need only the name in the client's certificate, and most
     // clients have none.
@@ -213,14 +214,22 @@ pub(crate) fn serve(api: Api, routes: &Routes, peer: &Peer, mut request: Request
             uri.path(),
         );
         let held = response.extensions_mut().remove();
-        // Watchers share their events, which the hub accounts for.
-        let is_charged = uri.path() != watch::WATCH;
+        if repeatable::CALLS.contains(&uri.path()) {
+            response.extensions_mut().insert(Repeatable::default());
+        }
+        let holds = match uri.path() {
+            watch::WATCH => Holds::Events,
+            concurrency::OBSERVE => Holds::ConvertedEvents,
+            repeatable::KEEP_ALIVE => Holds::Nothing,
+            repeatable::SNAPSHOT => Holds::Snapshot,
+            _ => Holds::Response,
+        };
         let response = response.map(|body| {
             Body::new(
                 Outgoing::new(body, &api)
                     .of_call(memory)
                     .keeping(held)
-                    .charged(is_charged)
+                    .holding(holds)
                     .until(deadline),
             )
         });

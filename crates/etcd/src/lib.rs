@@ -27,7 +27,6 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::http::Request;
-use hyper::body::Incoming;
 use quorate::MetricsText;
 use quorate_replica::Replica;
 use tonic::service::Routes;
@@ -39,7 +38,7 @@ use crate::handles::Handles;
 pub use caller::Peer;
 #[doc(hidden)]
 pub use gateway::ChunkJoiner;
-pub use grpc::{GrpcResponse, is_grpc};
+pub use grpc::{GrpcResponse, Repeatable, is_grpc};
 pub use quorate_backup::CLUSTER_VERSION;
 
 /// The version that clients are told. Some parse every dotted part as a number, so it is a plain 3.6 release
@@ -91,7 +90,7 @@ impl Frontend {
     }
 
     /// Serves a request for which [`is_grpc`] holds.
-    pub fn serve_grpc(&self, peer: &Peer, request: Request<Incoming>) -> GrpcResponse {
+    pub fn serve_grpc(&self, peer: &Peer, request: Request<Body>) -> GrpcResponse {
         let api = Api::new(self.shared.clone(), peer);
         grpc::serve(api, &self.routes, peer, request)
     }

@@ -1,6 +1,6 @@
 //! Accounts for the bytes on their way to and from a client. A large request waits for memory before the rest of it
 //! is read, and a response is charged until the transport has written it. Both are cut into [`Transfer`]s, by which
-//! the server notices a stalled connection.
+//! the server notices a stalled client.
 
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::{Body, Frame, SizeHint};
-use quorate_replica::budget::{Claim, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
+use quorate_replica::budget::{Claim, Holds, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;
@@ -90,7 +90,7 @@ impl Upload {
             .as_ref()
             .is_none_or(|(_, end)| self.received >= *end)
         {
-            self.transfer = Some((self.api.link.begin(), self.received + PIECE));
+            self.transfer = Some((self.api.link.begin(Holds::Request), self.received + PIECE));
         }
         Poll::Ready(Ok(()))
     }
@@ -289,7 +289,7 @@ pub(crate) struct Outgoing<B> {
     /// The rest of the last frame.
     rest: Bytes,
     api: Api,
-    is_charged: bool,
+    holds: Holds,
     /// Until the first frame is encoded.
     held: Option<(Held, Transfer)>,
     deadline: Option<Pin<Box<Sleep>>>,
@@ -302,7 +302,7 @@ impl<B> Outgoing<B> {
             body: Some(body),
             rest: Bytes::new(),
             api: api.clone(),
-            is_charged: true,
+            holds: Holds::Response,
             held: None,
             deadline: None,
             _call: Claim::default(),
@@ -311,13 +311,13 @@ impl<B> Outgoing<B> {
 
     /// Keeps the memory of a message that the body has yet to encode.
     pub fn keeping(self, held: Option<Held>) -> Outgoing<B> {
-        let held = held.map(|held| (held, self.api.link.begin()));
+        let held = held.map(|held| (held, self.api.link.begin(Holds::Response)));
         Outgoing { held, ..self }
     }
 
-    /// For bytes that are accounted elsewhere.
-    pub fn charged(self, is_charged: bool) -> Outgoing<B> {
-        Outgoing { is_charged, ..self }
+    /// For a response with events. The hub accounts for those that are sent as they are.
+    pub fn holding(self, holds: Holds) -> Outgoing<B> {
+        Outgoing { holds, ..self }
     }
 
     /// Counts the memory of the call until its response has ended.
@@ -358,7 +358,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
             };
             let _held = this.held.take();
             this.rest = match frame?.into_data() {
-                Ok(data) if this.is_charged && data.len() > UNACCOUNTED_BYTES => {
+                Ok(data) if !matches!(this.holds, Holds::Events) && data.len() > UNACCOUNTED_BYTES => {
                     let charge = this.api.budget().charge_response(data.len());
                     holding(data, this.api.link.attribute(charge))
                 }
@@ -371,7 +371,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for Outgoing<B> {
         } else {
             this.rest.split_to(PIECE)
         };
-        let piece = holding(piece, this.api.link.begin());
+        let piece = holding(piece, this.api.link.begin(this.holds));
         Poll::Ready(Some(Ok(Frame::data(piece))))
     }
 

@@ -51,9 +51,6 @@ pub enum Error {
     /// The range cannot be read page by page.
     #[error(transparent)]
     Unpageable(#[from] UnpageableRange),
-    /// The client sends requests on a watch stream without reading the responses.
-    #[error("etcdserver: too many unread answers on the watch stream")]
-    WatchOverrun,
     /// The memory limit does not allow the request or its response.
     #[error(transparent)]
     Memory(#[from] MemoryError),
@@ -157,11 +154,11 @@ impl Error {
     /// The category of this error.
     pub fn code(&self) -> Code {
         match self {
+            // Another member can serve the request, and so can this one after its repair.
+            Error::Store(quorate_kv::Error::Storage(_)) => Code::Unavailable,
             Error::Store(error) => Code::of_store(error.code()),
             Error::NotExecuted(Reason::TooLarge) => Code::InvalidArgument,
-            Error::NotExecuted(Reason::NoSpace) | Error::WatchOverrun | Error::Memory(_) => {
-                Code::ResourceExhausted
-            }
+            Error::NotExecuted(Reason::NoSpace) | Error::Memory(_) => Code::ResourceExhausted,
             // etcd assigns no code to these.
             Error::NotExecuted(Reason::Busy) | Error::Defragment(_) => Code::Unknown,
             Error::NotExecuted(_)

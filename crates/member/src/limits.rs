@@ -23,6 +23,8 @@ pub(crate) struct Limits {
     pub watch_queue: usize,
     /// That queue takes no more responses once their events have this many bytes.
     pub watch_queue_bytes: usize,
+    /// With this many unsent answers to creations and cancellations, a stream's next request waits.
+    pub watch_answers: usize,
 }
 
 impl Limits {
@@ -35,6 +37,7 @@ impl Limits {
             step_bytes: shrink.limit("download.step", 8 << 20, 4 * KIB..=128 * KIB),
             watch_queue: shrink.limit("watch.queue", 16, 1..=16),
             watch_queue_bytes: shrink.limit("watch.queue_bytes", 512 << 10, KIB..=64 * KIB),
+            watch_answers: shrink.limit("watch.answers", 16_384, 256..=1024),
         }
     }
 }

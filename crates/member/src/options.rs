@@ -48,7 +48,7 @@ pub struct Options {
     pub watch_runtime: Option<Runtime>,
     /// How much memory the member may use. `None`: derived from the control group's limit or the machine.
     pub memory_limit: Option<MemoryLimit>,
-    /// How long a client may take for one piece of a request or response before its connection is closed.
+    /// How long a client may take for one piece of a request or response while others need its memory.
     pub stall_timeout: Duration,
     /// How long all members must have run this version before the upgrade is finalized. `None`: only on request.
     pub finalize_after: Option<Duration>,
@@ -88,7 +88,7 @@ impl Default for Options {
             audit_log: None,
             watch_runtime: None,
             memory_limit: None,
-            stall_timeout: Duration::from_secs(30),
+            stall_timeout: Duration::from_secs(10),
             finalize_after: Some(Duration::from_secs(24 * 3600)),
             witness_store: None,
             initial_witness: None,

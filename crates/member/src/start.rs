@@ -178,6 +178,7 @@ impl Handles {
         };
         let etcd = etcd::Shared {
             hub,
+            may_lag: Default::default(),
             permitted: Default::default(),
         };
         let handles = Arc::new(Handles::new(
@@ -223,6 +224,7 @@ impl Handles {
             optional(cluster, "consistency checks", consistency::run),
             optional(cluster, "repair reports", cluster::repair::run),
             optional(cluster, "disk usage", cluster::disk_usage::run),
+            optional(cluster, "limit on slow reads", space::views::run),
             optional(cluster, "scrubbing", cluster::scrub::run),
             optional(&handles, "replication batching", keyspaces::lag::run),
             optional(&handles.zookeeper, "ZooKeeper sweeper", zookeeper::sweeper::run),

@@ -165,7 +165,7 @@ pub struct ServerConfig {
 pub struct ServerOptions {
     /// How much memory the server may use. `None`: derived from the control group's limit or the machine.
     pub memory_limit: Option<quorate_replica::MemoryLimit>,
-    /// How long a client may take for one piece of a request or response before its connection is closed.
+    /// How long a client may take for one piece of a request or response while others need its memory.
     pub stall_timeout: Duration,
     /// How the server looks for damage and repairs it.
     pub repair: quorate_replica::RepairOptions,

@@ -8,6 +8,7 @@ mod console;
 pub(crate) mod consul;
 mod cork;
 mod environment;
+mod http2;
 pub(crate) mod metrics;
 mod origins;
 mod parked;

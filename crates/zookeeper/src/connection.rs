@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate::when_woken;
 use quorate_kv::zookeeper::Id;
-use quorate_replica::budget::{Link, Reservation, Transfer, UNACCOUNTED_BYTES};
+use quorate_replica::budget::{Holds, Link, Reservation, Transfer, UNACCOUNTED_BYTES};
 use quorate_replica::{Error, now_millis};
 use quorate_zookeeper_proto::{CloseReason, ConnectionId, Entropy};
 use ring::rand::{SystemRandom, generate};
@@ -349,7 +349,9 @@ impl<'a> Connection<'a> {
         if sent.is_ready() {
             self.sending = None;
         } else {
-            sending.transfer.get_or_insert_with(|| self.link.begin());
+            sending
+                .transfer
+                .get_or_insert_with(|| self.link.begin(Holds::Response));
         }
         sent.map(Ok)
     }

@@ -12,7 +12,7 @@ use std::task::{Context, Poll, ready};
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
 use quorate_replica::ZooKeeper;
-use quorate_replica::budget::{Link, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
+use quorate_replica::budget::{Holds, Link, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
 use quorate_zookeeper_proto::MAX_FRAME_BYTES;
 use tokio::io::ReadBuf;
 
@@ -120,7 +120,8 @@ impl Input {
         let mut chunk = ReadBuf::uninit(&mut chunk[..CHUNK_BYTES.min(allowed - held)]);
         if Pin::new(stream).poll_read(cx, &mut chunk)?.is_pending() {
             if self.memory.is_some() && !self.buffer.is_empty() {
-                self.transfer.get_or_insert_with(|| self.link.begin());
+                self.transfer
+                    .get_or_insert_with(|| self.link.begin(Holds::Request));
             }
             return Poll::Pending;
         }

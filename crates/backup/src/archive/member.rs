@@ -19,7 +19,7 @@ use super::peer_keys::PeerKeys;
 use super::peers::PeerLogs;
 use super::state::{BackupState, now};
 use super::status::redact;
-use crate::export;
+use crate::export_until;
 
 /// The pause between two rounds. If the whole cluster is lost, so are the changes of about this time.
 pub(super) const PAUSE: Duration = Duration::from_secs(2);
@@ -239,7 +239,8 @@ impl Member for Leader<'_> {
 
     async fn upload(&self, view: Self::View, path: &str) -> Result<(), Error> {
         let view = Arc::into_inner(view).expect("its hash is complete");
-        let parts = export(view, self.handle.members_unchecked());
+        let outgrown = self.handle.view_outgrown(&view);
+        let parts = export_until(view, self.handle.members_unchecked(), outgrown);
         self.archive
             .upload(path, parts, self.uploads.clone())
             .await

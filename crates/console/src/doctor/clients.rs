@@ -168,8 +168,8 @@ pub(super) fn memory(evidence: &Evidence, check: &mut Check) {
             check.add(Warning, message, RAISE_LIMIT);
         }
         if recent.stalled_connections > 0 {
-            let connections = counted(recent.stalled_connections, "stalled client connection");
-            let message = format!("{name} has closed {connections} in the last five minutes.");
+            let connections = counted(recent.stalled_connections, "stalled client stream");
+            let message = format!("{name} has ended {connections} in the last five minutes, to free memory.");
             let fix = "Its log has the addresses. A client must read every open stream, or cancel it.";
             check.add(Warning, message, fix);
         }

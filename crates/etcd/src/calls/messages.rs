@@ -4,7 +4,7 @@
 const PREFIX: usize = 5;
 
 /// Follows a body whose pieces may end anywhere.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Messages {
     prefix: [u8; PREFIX],
     /// How many bytes of the prefix are there.
@@ -14,6 +14,11 @@ pub(crate) struct Messages {
 }
 
 impl Messages {
+    /// Whether the last piece has ended inside a message.
+    pub fn is_inside(&self) -> bool {
+        self.known > 0
+    }
+
     /// Returns how many messages end in this piece.
     pub fn count(&mut self, mut piece: &[u8]) -> u64 {
         let mut ended = 0;

@@ -168,6 +168,7 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
         Ok(socket) => socket,
         Err(error) => return tracing::debug!(%error, "a WebSocket upgrade failed"),
     };
+    let holds = super::holds_of(&call);
     let (head, _) = request.into_parts();
     // The server counts the connection as open while the request's extensions live.
     let _extensions = head.extensions.clone();
@@ -208,7 +209,7 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
                 let is_last = ends_value && text.is_empty();
                 let frame = WebSocketFrame::message(piece, OpCode::Data(kind), is_last);
                 kind = if is_last { Data::Text } else { Data::Continue };
-                let _transfer = api.link.begin();
+                let _transfer = api.link.begin(holds);
                 if responses.send(Message::Frame(frame)).await.is_err() {
                     return CloseCode::Normal;
                 }
@@ -216,7 +217,7 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
         }
         if kind == Data::Continue {
             let last = WebSocketFrame::message(Bytes::new(), OpCode::Data(kind), true);
-            let _transfer = api.link.begin();
+            let _transfer = api.link.begin(holds);
             // This fails only if the client is gone.
             let _ = responses.send(Message::Frame(last)).await;
         }
@@ -226,7 +227,7 @@ async fn run(api: Api, call: String, request: Request<Body>, upgrade: OnUpgrade)
         end = respond => end,
         end = receive(&mut requests, &upload, body_in, takes_many) => end,
     };
-    let _transfer = api.link.begin();
+    let _transfer = api.link.begin(holds);
     let frame = CloseFrame {
         code: end,
         reason: Utf8Bytes::default(),

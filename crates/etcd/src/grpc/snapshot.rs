@@ -55,11 +55,12 @@ impl Api {
 fn responses(handles: Arc<Handles>, snapshot: SnapshotView) -> ResponseStream<pb::SnapshotResponse> {
     let SnapshotView {
         view,
+        outgrown,
         members,
         permit,
         ..
     } = snapshot;
-    let parts = ReceiverStream::new(quorate_backup::export(view, members));
+    let parts = ReceiverStream::new(quorate_backup::export_until(view, members, outgrown));
     Box::pin(parts.map(move |part| {
         // The next client's turn comes when this stream is dropped.
         let _ = &permit;
@@ -68,6 +69,7 @@ fn responses(handles: Arc<Handles>, snapshot: SnapshotView) -> ResponseStream<pb
         }
         let part = part.map_err(|error| match error.kind() {
             std::io::ErrorKind::ConnectionAborted => status(Error::Stopped),
+            std::io::ErrorKind::TimedOut => Status::unavailable(error.to_string()),
             _ => Status::internal(format!("etcdserver: the snapshot failed: {error}")),
         })?;
         Ok(pb::SnapshotResponse {

@@ -24,7 +24,7 @@ use tonic::codegen::http::{HeaderMap, HeaderValue, Method, Request, Response, he
 
 use super::encoder::GrpcEncoder;
 use super::failures::{Attempt, HasKey};
-use super::{Api, Reply, slow};
+use super::{Api, Repeatable, Reply, slow};
 use crate::transfer::{self, Outgoing, Upload};
 use crate::{caller, errors, time_limit};
 
@@ -109,7 +109,7 @@ where
         match deadline {
             Ok(deadline) => {
                 let response = api.shared.timers.until(deadline, served).await;
-                response.map(|body| into_response(body, api, deadline))
+                response.map(|body| into_response(call, body, api, deadline))
             }
             Err(status) => Err(status),
         }
@@ -387,12 +387,25 @@ pub(super) fn framed(message: &impl Message) -> Result<Bytes, Status> {
     Ok(bytes.freeze())
 }
 
-fn into_response(body: ResponseBody, api: &Api, deadline: Option<tokio::time::Instant>) -> Response<Body> {
+fn into_response(
+    call: Call,
+    body: ResponseBody,
+    api: &Api,
+    deadline: Option<tokio::time::Instant>,
+) -> Response<Body> {
+    let is_repeatable = match &body.0 {
+        Step::Message(message) => call == Call::Range && message.len() > UNACCOUNTED_BYTES,
+        Step::Chunks(chunks) => !chunks.is_of_write(),
+        Step::Trailers | Step::Done => false,
+    };
     let mut response = Response::new(match &body.0 {
         Step::Message(message) if message.len() <= UNACCOUNTED_BYTES => Body::new(body),
         Step::Message(_) => Body::new(Outgoing::new(body, api)),
         _ => Body::new(Outgoing::new(body, api).until(deadline)),
     });
+    if is_repeatable {
+        response.extensions_mut().insert(Repeatable::default());
+    }
     let grpc = HeaderValue::from_static("application/grpc");
     response.headers_mut().insert(header::CONTENT_TYPE, grpc);
     response

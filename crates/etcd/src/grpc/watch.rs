@@ -10,7 +10,6 @@ use std::task::{self, Poll, ready};
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use prost::Message;
 use quorate_kv::convert;
 use quorate_kv::watch::Format;
 use quorate_proto::etcdserverpb as pb;
@@ -40,10 +39,9 @@ pub(super) const WATCH: &str = "/etcdserverpb.Watch/Watch";
 /// How long the response's headers wait for a first request.
 const FIRST_REQUEST: Duration = Duration::from_millis(10);
 
-/// Up to this many requests that have arrived together share one round trip to the leader.
-const MAX_BATCH: usize = 256;
-/// A batch ends earlier once it has this many bytes.
-const BATCH_BYTES: usize = 64 << 10;
+/// The headers also wait for up to this many requests that have arrived with the first. No answer is read before the
+/// headers, so this must be below the limit on a stream's unread answers.
+const FIRST_REQUESTS: usize = 128;
 
 /// The Watch service as gRPC.
 #[derive(Clone)]
@@ -158,45 +156,30 @@ where
 {
     let mut requests = requests.fuse();
     if let Ok(Some(first)) = tokio::time::timeout(FIRST_REQUEST, requests.next()).await {
-        forward_batch(first, &mut requests, control).await?;
+        forward_one(first?, control).await;
+        for _ in 0..FIRST_REQUESTS {
+            let Some(Some(request)) = requests.next().now_or_never() else {
+                break;
+            };
+            forward_one(request?, control).await;
+        }
     }
     drop(begin);
-    while let Some(first) = requests.next().await {
-        forward_batch(first, &mut requests, control).await?;
+    while let Some(request) = requests.next().await {
+        forward_one(request?, control).await;
     }
     Ok(())
 }
 
-/// Forwards a request, and those that have arrived with it.
-async fn forward_batch<R>(first: R::Item, requests: &mut R, control: &WatchControl) -> Result<(), Status>
-where
-    R: Stream<Item = Result<pb::WatchRequest, Status>> + Unpin,
-{
+async fn forward_one(request: pb::WatchRequest, control: &WatchControl) {
     use pb::watch_request::RequestUnion;
-    let size = |request: &R::Item| request.as_ref().map_or(BATCH_BYTES, Message::encoded_len);
-    let (mut bytes, mut batch) = (size(&first), vec![first]);
-    while batch.len() < MAX_BATCH
-        && bytes < BATCH_BYTES
-        && let Some(Some(next)) = requests.next().now_or_never()
-    {
-        bytes += size(&next);
-        batch.push(next);
+    match request.request_union {
+        Some(RequestUnion::CreateRequest(create)) => control.create(convert::watch(create)).await,
+        Some(RequestUnion::CancelRequest(cancel)) => control.cancel(cancel.watch_id).await,
+        Some(RequestUnion::ProgressRequest(_)) => control.request_progress().await,
+        // etcd ignores a request that asks for nothing.
+        None => {}
     }
-    let mut has_caught_up = false;
-    for request in batch {
-        match request?.request_union {
-            Some(RequestUnion::CreateRequest(create)) => {
-                control
-                    .create_in_batch(convert::watch(create), &mut has_caught_up)
-                    .await;
-            }
-            Some(RequestUnion::CancelRequest(cancel)) => control.cancel(cancel.watch_id).await,
-            Some(RequestUnion::ProgressRequest(_)) => control.request_progress().await,
-            // etcd ignores a request that asks for nothing.
-            None => {}
-        }
-    }
-    Ok(())
 }
 
 /// The responses of one watch stream. The last item is always an error: only the client ends a watch without.

@@ -32,6 +32,7 @@ pub struct ReadView {
     pub(crate) view: Arc<View>,
     pub(crate) paging: Paging,
     pub(crate) listings: Listings,
+    pub(crate) growth_mark: u64,
 }
 
 impl ReadView {
@@ -54,6 +55,11 @@ impl ReadView {
     /// Like [`Kv::horizons`](crate::Kv::horizons).
     pub fn horizons(&self) -> Horizons {
         self.meta.horizons()
+    }
+
+    /// How much the store's file had grown when this view was made. See [`Kv::limit_view_growth`](crate::Kv::limit_view_growth).
+    pub fn growth_mark(&self) -> u64 {
+        self.growth_mark
     }
 
     /// The tables in memory that this view keeps alive: the address of each, by which views that share it can be

@@ -403,6 +403,13 @@ impl Store {
         (range.saturating_sub(room).saturating_mul(100) / range) as u32
     }
 
+    /// Whether a reader keeps a replaced file open.
+    pub(crate) fn has_readers_of_old_file(&self) -> bool {
+        self.replaced_files
+            .iter()
+            .any(|replaced| replaced.views.are_in_use())
+    }
+
     /// Disk space that the file takes.
     pub(crate) fn allocated(&self) -> io::Result<u64> {
         self.file.backend.allocated()

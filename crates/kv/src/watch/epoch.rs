@@ -85,6 +85,13 @@ impl Epochs {
         self.ended.push(Arc::downgrade(&ended));
     }
 
+    /// Drops the views whose [growth mark](ReadView::growth_mark) is below `mark`.
+    pub(crate) fn release_before(&self, mark: u64) {
+        for ended in self.ended.iter().filter_map(Weak::upgrade) {
+            lock(&ended.kept).take_if(|(kept, _)| kept.view.growth_mark() < mark);
+        }
+    }
+
     /// The store is damaged. No cursor may read on from it, or complete a response from its replacement.
     pub(crate) fn invalidate(&mut self) {
         self.replace(self.current.horizons, self.current.rebuilds + 1);

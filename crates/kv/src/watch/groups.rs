@@ -2,10 +2,9 @@
 //! collected once for the whole group. Groups know the ids of watchers, not the watchers.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
-use super::WatchRequest;
 use super::matcher::{Matcher, Scope};
+use super::{WatchRequest, work};
 use crate::reserved;
 use bytes::Bytes;
 
@@ -51,7 +50,7 @@ impl Filter {
     }
 
     /// Whether the watcher wants events of this kind.
-    fn wants(&self, event: &Event, hides_reserved: bool) -> bool {
+    pub(super) fn wants(&self, event: &Event, hides_reserved: bool) -> bool {
         if hides_reserved && !self.is_reserved && reserved::is_key(&event.kv.key) {
             return false;
         }
@@ -81,7 +80,7 @@ pub(super) struct Groups {
     /// How many groups want `prev_kv`.
     want_prev_kv: usize,
     /// The groups with synced watchers, by the keys that they watch.
-    matcher: Matcher,
+    pub(super) matcher: Matcher,
 }
 
 impl Groups {
@@ -113,10 +112,6 @@ impl Groups {
         }
     }
 
-    pub(super) fn iter(&self) -> impl Iterator<Item = &Group> {
-        self.groups.values()
-    }
-
     /// Whether any watcher wants `prev_kv`.
     pub(super) fn want_prev_kv(&self) -> bool {
         self.want_prev_kv > 0
@@ -143,23 +138,6 @@ impl Groups {
         }
     }
 
-    /// The events that each group wants. Groups that want none, or have no synced watcher, are left out.
-    pub(super) fn distribute(
-        &self,
-        events: &[Arc<Event>],
-        hides_reserved: bool,
-    ) -> BTreeMap<u64, Vec<Arc<Event>>> {
-        let mut wanted: BTreeMap<u64, Vec<Arc<Event>>> = BTreeMap::new();
-        for event in events {
-            self.matcher.each(&event.kv.key, &mut |id| {
-                if self[id].filter.wants(event, hides_reserved) {
-                    wanted.entry(id).or_default().push(event.clone());
-                }
-            });
-        }
-        wanted
-    }
-
     fn get_mut(&mut self, id: u64) -> &mut Group {
         self.groups
             .get_mut(&id)
@@ -171,6 +149,7 @@ impl std::ops::Index<u64> for Groups {
     type Output = Group;
 
     fn index(&self, id: u64) -> &Group {
+        work::count(1);
         &self.groups[&id]
     }
 }

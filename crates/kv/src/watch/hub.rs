@@ -1,7 +1,11 @@
 //! [`Hub`]: the watchers of a node, and the delivery of events to them.
 
 mod backlog;
+mod idle;
+mod progress;
 mod spans;
+#[cfg(test)]
+mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,18 +19,16 @@ use super::groups::{Filter, Groups};
 use super::meter::Meter;
 use super::oversized::{Laggards, Portion};
 use super::stream::{Kind, Stream};
-use super::{HistoryWanted, HubOptions, StreamId, WatchRequest, WatchResponse};
+use super::{HistoryWanted, HubOptions, StreamId, WatchRequest, WatchResponse, work};
 use crate::keyspace::Horizons;
 use crate::types::Event;
 
 pub use backlog::Backlog;
+use progress::NOT_READY;
+use spans::Source;
 
 /// The watch id in responses that belong to no watcher.
 const NO_WATCH: i64 = -1;
-
-/// A stream with more unsent answers to creates and cancels is overrun: its client sends requests and does
-/// not read. A client that reads has far fewer in flight, even when it creates all its watchers at once.
-const MAX_ANSWERS: usize = 16_384;
 
 /// All watchers of a node.
 #[derive(Debug)]
@@ -45,12 +47,12 @@ pub struct Hub {
     unsynced: BTreeSet<(i64, u64)>,
     /// Those of them that have [room](Hub::has_room) for events.
     readers: BTreeSet<(i64, u64)>,
+    /// The other unsynced watchers.
+    idle: idle::Idle,
     /// Streams with new responses since the last [`take_ready`](Hub::take_ready).
     ready: BTreeSet<StreamId>,
-    /// Streams with an unanswered progress request.
-    waiting: BTreeSet<StreamId>,
-    /// Streams with too many unsent answers since the last [`take_overrun`](Hub::take_overrun).
-    overrun: BTreeSet<StreamId>,
+    /// Streams with an unanswered progress request, by their `due_at`.
+    waiting: BTreeSet<(i64, StreamId)>,
     sweep: Sweep,
     meter: Meter,
     /// The memory for events. Without a limit, there are no spans.
@@ -102,14 +104,6 @@ struct Watcher {
     last_events: Option<u64>,
 }
 
-impl Watcher {
-    /// Whether a client may be told that the watcher has got everything up to the last published revision,
-    /// and nothing later. History may hold changes whose batch the hub does not have yet.
-    fn is_at(&self, published: i64) -> bool {
-        self.synced && self.start_revision <= published && self.next <= published + 1
-    }
-}
-
 impl Hub {
     /// Creates a hub without watchers, at the store's current revisions. From then on the hub must see every
     /// batch.
@@ -125,9 +119,9 @@ impl Hub {
             groups: Groups::default(),
             unsynced: BTreeSet::new(),
             readers: BTreeSet::new(),
+            idle: idle::Idle::default(),
             ready: BTreeSet::new(),
             waiting: BTreeSet::new(),
-            overrun: BTreeSet::new(),
             sweep: Sweep::default(),
             meter: Meter::default(),
             pool: None,
@@ -147,7 +141,8 @@ impl Hub {
 
     /// The number of synced and of unsynced watchers.
     pub fn watchers(&self) -> (usize, usize) {
-        (self.watchers.len() - self.unsynced.len(), self.unsynced.len())
+        let unsynced = self.unsynced.len() + self.idle.watchers.len();
+        (self.watchers.len() - unsynced, unsynced)
     }
 
     /// Opens a stream.
@@ -159,14 +154,21 @@ impl Hub {
 
     /// Closes a stream with all its watchers.
     pub fn close(&mut self, stream: StreamId) {
+        // Waking a watcher needs its stream.
+        let keys = self
+            .streams
+            .get(&stream)
+            .map(|open| Vec::from_iter(open.ids.values().copied()));
+        keys.into_iter().flatten().for_each(|key| self.wake(key));
         if let Some(closed) = self.streams.remove(&stream) {
             for watcher in closed.ids.into_values() {
                 self.remove_watcher(watcher);
             }
+            if let Some(due_at) = closed.due_at {
+                self.waiting.remove(&(due_at, stream));
+            }
         }
         self.ready.remove(&stream);
-        self.waiting.remove(&stream);
-        self.overrun.remove(&stream);
     }
 
     /// Creates a watcher. The answer, created or refused, is queued on the stream.
@@ -218,6 +220,7 @@ impl Hub {
             queued_from: 0,
             last_events: None,
         };
+        self.update_ready(stream, key, None, Some(watcher.ready_at()));
         self.watchers.insert(key, watcher);
         if synced {
             self.groups.sync(group, key);
@@ -246,44 +249,6 @@ impl Hub {
             self.remove_watcher(watcher);
             self.answer(stream, watch_id, |response| response.canceled = true);
             self.answer_waiting();
-        }
-    }
-
-    /// A client requests progress. It gets one answer, when all watchers of the stream are synced and the
-    /// previous answer was taken. Requests that wait together share one answer. A stream without watchers
-    /// gets none, as in etcd.
-    pub fn request_progress(&mut self, stream: StreamId) {
-        if self
-            .streams
-            .get(&stream)
-            .is_some_and(|stream| !stream.ids.is_empty())
-        {
-            self.waiting.insert(stream);
-            self.answer_waiting();
-        }
-    }
-
-    /// A stream's progress interval is over. Synced watchers that asked for notifications and had no event in
-    /// it are told the revision. A client that has not taken the last notification gets no other.
-    pub fn notify_progress(&mut self, stream: StreamId) {
-        let revision = self.revision;
-        let Some(of) = self.streams.get(&stream) else {
-            return;
-        };
-        let mut told = Vec::new();
-        for (id, key) in &of.ids {
-            let watcher = self
-                .watchers
-                .get_mut(key)
-                .expect("a stream's watchers are in the map");
-            let quiet = std::mem::replace(&mut watcher.quiet, true);
-            if quiet && !watcher.notified && watcher.progress_notify && watcher.is_at(revision) {
-                watcher.notified = true;
-                told.push((*id, *key));
-            }
-        }
-        for (id, key) in told {
-            self.control(stream, id, (Kind::Notification, key), |_| {});
         }
     }
 
@@ -330,17 +295,30 @@ impl Hub {
 
     /// Collects the events for each group once. All its synced watchers share them.
     fn deliver_to_synced(&mut self, batch: &EventBatch) {
-        let events = batch.events.as_slice();
-        let through = events.last().map_or(self.revision, |event| event.kv.mod_revision);
+        let (Some(first), Some(last)) = (batch.events.first(), batch.events.last()) else {
+            return;
+        };
+        if self.groups.matcher.is_empty() {
+            return;
+        }
+        let (first, through) = (first.kv.mod_revision, last.kv.mod_revision);
         // Watchers that keep up have a share that those which read history cannot fill.
         let limit = self.pool.map(|pool| pool / 2 * 3);
-        for (id, events) in self.groups.distribute(events, self.horizons.has_reserved_keys) {
+        let hides_reserved = self.horizons.has_reserved_keys;
+        let source = Source::new(
+            &batch.events,
+            through,
+            hides_reserved,
+            batch.epoch.as_ref().zip(limit),
+        );
+        for id in self.groups.matcher.find(&source.by_key.bounds()) {
             let group = &self.groups[id];
-            let fragment = group.filter.fragment;
             let members: Vec<u64> = group.synced.iter().copied().collect();
-            let first = events[0].kv.mod_revision;
             if group.filter.prev_kv && !batch.prev_kv {
                 // No watcher wanted `prev_kv` when these were applied, so history must provide it.
+                let Some(first) = source.by_key.first_revision(&group.filter) else {
+                    continue;
+                };
                 for key in members {
                     let next = self.watchers[&key].next.max(first);
                     if next <= through {
@@ -349,30 +327,26 @@ impl Hub {
                 }
                 continue;
             }
-            let shared = self.offer(id, self.pieces(events, fragment), batch.epoch.as_ref(), limit);
+            let shared = self.offer(&source, id, first);
             for key in members {
+                // The watcher may start in the middle of this batch, or after it.
                 let next = self.watchers[&key].next;
                 if next <= first {
-                    self.deliver(key, self.choose(key, &shared), first, through);
-                    continue;
-                }
-                // The watcher starts after this batch or in the middle of it.
-                let events = shared.pieces.iter().flat_map(|piece| piece.events.iter());
-                let own: Vec<Arc<Event>> = events
-                    .filter(|event| event.kv.mod_revision >= next)
-                    .cloned()
-                    .collect();
-                if let Some(first) = own.first().map(|event| event.kv.mod_revision) {
-                    let own = self.offer(id, self.pieces(own, fragment), batch.epoch.as_ref(), limit);
-                    self.deliver(key, self.choose(key, &own), first, through);
+                    self.deliver(key, self.choose(key, &shared), through);
+                } else if next <= through {
+                    let own = self.offer(&source, id, next);
+                    self.deliver(key, self.choose(key, &own), through);
                 }
             }
         }
     }
 
     /// Queues published events for a synced watcher. If that is too much for its queue or stream, the watcher
-    /// becomes unsynced. `first` is the revision of the first event.
-    fn deliver(&mut self, key: u64, pieces: &[Piece], first: i64, through: i64) {
+    /// becomes unsynced.
+    fn deliver(&mut self, key: u64, pieces: &[Piece], through: i64) {
+        let Some(first) = pieces.first().and_then(|piece| piece.events.first_revision()) else {
+            return;
+        };
         let watcher = &self.watchers[&key];
         let stream = &self.streams[&watcher.stream];
         let bytes: usize = pieces.iter().map(|piece| piece.events.bytes()).sum();
@@ -392,6 +366,9 @@ impl Hub {
 
     /// Splits events into responses. Few small events need only one.
     fn pieces(&self, events: Vec<Arc<Event>>, fragments: bool) -> Vec<Piece> {
+        if events.is_empty() {
+            return Vec::new();
+        }
         let pieces = Piece::cut(events, fragments, self.options.fragment_bytes);
         pieces.iter().for_each(|piece| piece.events.charge(&self.meter));
         pieces
@@ -403,14 +380,19 @@ impl Hub {
     /// The hub goes through history in sweeps. The next watcher in a sweep comes before those that the sweep
     /// has passed. So it gets its turn even if many others start again at the beginning.
     pub fn wants_history(&self) -> Option<HistoryWanted> {
-        let ahead = self.readers.range((self.sweep.at, 0)..).next();
-        let ahead = ahead.filter(|(next, _)| *next <= self.sweep.end);
-        let (from, _) = ahead.or(self.readers.first())?;
-        let mut readers = self.readers.range((*from, 0)..);
+        let idle_from = |from: i64| self.idle.next().filter(|next| *next >= from);
+        let first_from = |from: i64| {
+            let reader = self.readers.range((from, 0)..).next().map(|(next, _)| *next);
+            reader.into_iter().chain(idle_from(from)).min()
+        };
+        let ahead = first_from(self.sweep.at).filter(|next| *next <= self.sweep.end);
+        let from = ahead.or_else(|| first_from(i64::MIN))?;
+        let mut readers = self.readers.range((from, 0)..);
         Some(HistoryWanted {
-            from: *from,
+            from,
             max_bytes: self.options.history_bytes,
-            prev_kv: readers.any(|(_, key)| self.filter_of(key).prev_kv),
+            prev_kv: idle_from(from).is_some() && self.idle.want_prev_kv > 0
+                || self.groups.want_prev_kv() && readers.any(|(_, key)| self.filter_of(key).prev_kv),
         })
     }
 
@@ -421,15 +403,22 @@ impl Hub {
     /// A slow watcher waits until half its queue is free. Otherwise it would read one event at a time. It
     /// also waits while its stream is full.
     fn has_room(&self, watcher: &Watcher) -> bool {
+        work::count(1);
         watcher.queued <= self.options.queue_bytes / 2 && !self.streams[&watcher.stream].full
+    }
+
+    /// Whether a watcher belongs in `readers`.
+    fn can_read(&self, key: u64) -> bool {
+        let watcher = &self.watchers[&key];
+        !watcher.synced && !self.idle.watchers.contains(&key) && self.has_room(watcher)
     }
 
     /// A stream became full, or has room again.
     fn update_readers(&mut self, stream: StreamId) {
-        for key in self.streams[&stream].ids.values() {
+        for (_, key) in self.streams[&stream].ready_at.range((NOT_READY, 0)..) {
             let watcher = &self.watchers[key];
             let at = (watcher.next, *key);
-            if !watcher.synced && self.has_room(watcher) {
+            if self.can_read(*key) {
                 self.readers.insert(at);
             } else {
                 self.readers.remove(&at);
@@ -452,7 +441,13 @@ impl Hub {
     /// The watchers that need `revision` next, if that is too large to read for all at once.
     pub fn laggards(&self, revision: i64) -> Laggards {
         let readers = self.readers.range((revision, 0)..=(revision, u64::MAX));
-        let groups: BTreeSet<u64> = readers.map(|(_, key)| self.watchers[key].group).collect();
+        let idle = self
+            .idle
+            .watchers
+            .iter()
+            .filter(|_| self.idle.next() == Some(revision));
+        let watchers = readers.map(|(_, key)| key).chain(idle);
+        let groups: BTreeSet<u64> = watchers.map(|key| self.watchers[key].group).collect();
         let with_filter = |group| (group, self.groups[group].filter.clone());
         let groups = groups.into_iter().map(with_filter).collect();
         Laggards { revision, groups }
@@ -462,6 +457,7 @@ impl Hub {
     /// if the revision were compacted, so that their clients read the current state. Returns how many are.
     pub fn portion(&mut self, portion: &Portion, reason: &'static str) -> usize {
         self.observe(&portion.horizons);
+        self.wake_all();
         if let Some(history) = &portion.history {
             self.history_for(history, None, |group| portion.groups.contains(&group));
             return 0;
@@ -494,6 +490,15 @@ impl Hub {
     ) {
         self.compacted = self.compacted.max(history.compacted);
         self.cancel_compacted();
+        let epoch = part.map(|part| &part.epoch).zip(self.pool);
+        let source = Source::new(
+            &history.events,
+            history.through,
+            self.horizons.has_reserved_keys,
+            epoch,
+        );
+        let is_oversized = part.is_some_and(|part| part.is_oversized);
+        self.advance_idle(history, &source.by_key, !is_oversized);
         let served: Vec<u64> = self
             .readers
             .range((history.from, 0)..=(history.through, u64::MAX))
@@ -503,13 +508,15 @@ impl Hub {
             .collect();
         self.sweep.pass(history);
         // Watchers of one group that miss the same revisions share the responses.
-        let mut read = BTreeMap::new();
+        let (mut read, mut idle) = (BTreeMap::new(), Vec::new());
         for key in served {
-            let (first, range_end) = self.filter_of(&key).keys();
-            let compacted = self.horizons.of_range(&first, &range_end);
-            if self.filter_of(&key).is_reserved && self.watchers[&key].next < compacted {
-                self.end(key, |response| response.compact_revision = compacted);
-                continue;
+            if self.filter_of(&key).is_reserved {
+                let (first, range_end) = self.filter_of(&key).keys();
+                let compacted = self.horizons.of_range(&first, &range_end);
+                if self.watchers[&key].next < compacted {
+                    self.end(key, |response| response.compact_revision = compacted);
+                    continue;
+                }
             }
             let watcher = &self.watchers[&key];
             // Most streams take all of it at once, so it need not be read again for some of their watchers.
@@ -518,29 +525,19 @@ impl Hub {
             }
             let (group, next) = (watcher.group, watcher.next);
             let offer = read.entry((group, next)).or_insert_with(|| match part {
-                Some(part) => self.offer_history(part, group, next),
-                None => self.offer(group, self.read(history, group, next), None, None),
+                Some(part) if part.is_oversized => self.offer_oversized(part, group, next),
+                _ => self.offer(&source, group, next),
             });
             let pieces = self.choose(key, offer);
             if !pieces.is_empty() {
                 self.enqueue(key, pieces, history.through);
+            } else if history.through < self.revision && !self.filter_of(&key).is_reserved {
+                idle.push(key);
             }
             self.advance(key, history.through + 1);
         }
+        self.make_idle(idle, history.through + 1);
         self.answer_waiting();
-    }
-
-    /// The events of `history` for the watchers of a group that want them from `next` on.
-    fn read(&self, history: &History, group: u64, next: i64) -> Vec<Piece> {
-        let filter = &self.groups[group].filter;
-        let wanted = |event: &&Arc<Event>| {
-            event.kv.mod_revision >= next && filter.matches(event, self.horizons.has_reserved_keys)
-        };
-        let events: Vec<Arc<Event>> = history.events.iter().filter(wanted).cloned().collect();
-        match events.is_empty() {
-            true => Vec::new(),
-            false => self.pieces(events, filter.fragment),
-        }
     }
 
     /// An unsynced watcher has got everything before `next`.
@@ -554,6 +551,8 @@ impl Hub {
         if next > self.revision {
             watcher.synced = true;
             self.groups.sync(watcher.group, key);
+            let (stream, ready_at) = (watcher.stream, watcher.ready_at());
+            self.update_ready(stream, key, Some(NOT_READY), Some(ready_at));
         } else {
             self.add_unsynced(next, key);
         }
@@ -566,14 +565,19 @@ impl Hub {
             .get_mut(&key)
             .expect("keys of synced watchers are in the map");
         assert!(watcher.synced, "only a synced watcher falls behind");
+        let (stream, ready_at) = (watcher.stream, watcher.ready_at());
         watcher.synced = false;
         watcher.next = next;
         self.groups.unsync(watcher.group, key);
+        self.update_ready(stream, key, Some(ready_at), Some(NOT_READY));
         self.add_unsynced(next, key);
     }
 
     /// Cancels the watchers that miss compacted events. Their clients must start again.
     fn cancel_compacted(&mut self) {
+        if self.idle.next().is_some_and(|next| next < self.compacted) {
+            self.wake_all();
+        }
         while let Some((next, key)) = self.unsynced.first().copied()
             && next < self.compacted
         {
@@ -607,30 +611,14 @@ impl Hub {
         });
     }
 
-    /// Answers the progress requests of streams whose watchers all are at the published revision.
-    fn answer_waiting(&mut self) {
-        let revision = self.revision;
-        let due = |id: &&StreamId| {
-            let stream = &self.streams[id];
-            let is_ready = |key: &u64| self.watchers[key].is_at(revision);
-            !stream.progress && stream.ids.values().all(is_ready)
-        };
-        let due: Vec<StreamId> = self.waiting.iter().filter(due).copied().collect();
-        for stream in due {
-            self.waiting.remove(&stream);
-            self.control(stream, NO_WATCH, (Kind::Progress, u64::MAX), |_| {});
-        }
-    }
-
     /// The streams that got something to send since the last call.
     pub fn take_ready(&mut self) -> Vec<StreamId> {
         std::mem::take(&mut self.ready).into_iter().collect()
     }
 
-    /// The streams that became overrun since the last call: their clients leave too many answers unread. They
-    /// get no more answers, so close them.
-    pub fn take_overrun(&mut self) -> Vec<StreamId> {
-        std::mem::take(&mut self.overrun).into_iter().collect()
+    /// How many answers to creates and cancels a stream has yet to take. To bound them, pass on no more of its requests.
+    pub fn queued_answers(&self, stream: StreamId) -> usize {
+        self.streams.get(&stream).map_or(0, |stream| stream.answers)
     }
 
     /// The next response of a stream. Taking it makes room for more.
@@ -642,9 +630,8 @@ impl Hub {
             Kind::Answer => stream.answers -= 1,
             Kind::Progress => {
                 stream.progress = false;
-                if self.waiting.contains(&id) {
-                    self.answer_waiting();
-                }
+                self.update_due(id);
+                self.answer_waiting();
             }
             Kind::Events | Kind::Notification => {
                 if let Some(watcher) = self.watchers.get_mut(&queued.watcher) {
@@ -653,8 +640,8 @@ impl Hub {
                         watcher.queued_from = queued.response.revision + i64::from(!queued.response.fragment);
                     }
                     watcher.notified &= queued.kind != Kind::Notification;
-                    let (synced, next) = (watcher.synced, watcher.next);
-                    if !synced && self.has_room(&self.watchers[&queued.watcher]) {
+                    let next = watcher.next;
+                    if self.can_read(queued.watcher) {
                         self.readers.insert((next, queued.watcher));
                     }
                 }
@@ -717,15 +704,11 @@ impl Hub {
         }
     }
 
-    /// Queues the answer to a create or cancel, unless the stream has too many already.
+    /// Queues the answer to a create or cancel.
     fn answer(&mut self, to: StreamId, watch_id: i64, set: impl FnOnce(&mut WatchResponse)) {
         let Some(stream) = self.streams.get_mut(&to) else {
             return;
         };
-        if stream.answers == MAX_ANSWERS {
-            self.overrun.insert(to);
-            return;
-        }
         stream.answers += 1;
         self.control(to, watch_id, (Kind::Answer, u64::MAX), set);
     }
@@ -756,6 +739,7 @@ impl Hub {
 
     /// Removes a watcher from everything but its stream.
     fn remove_watcher(&mut self, key: u64) {
+        self.wake(key);
         if let Some(watcher) = self.watchers.remove(&key) {
             if watcher.synced {
                 self.groups.unsync(watcher.group, key);
@@ -763,6 +747,7 @@ impl Hub {
                 self.remove_unsynced(watcher.next, key);
             }
             self.groups.leave(watcher.group);
+            self.update_ready(watcher.stream, key, Some(watcher.ready_at()), None);
         }
     }
 

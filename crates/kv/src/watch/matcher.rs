@@ -4,8 +4,11 @@
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound::Included;
 
 use bytes::Bytes;
+
+use super::work;
 
 /// The ids, by the keys that they watch.
 #[derive(Debug, Default)]
@@ -37,8 +40,15 @@ impl Scope {
         }
     }
 
+    /// The lowest key of the scope.
+    pub(super) fn first(&self) -> &Bytes {
+        let (Scope::Key(first) | Scope::Range(first, _)) = self;
+        first
+    }
+
     /// Whether the scope contains `key`.
     pub(super) fn contains(&self, key: &[u8]) -> bool {
+        work::count(1);
         match self {
             Scope::Key(own) => own == key,
             Scope::Range(start, end) => {
@@ -89,14 +99,25 @@ impl Matcher {
         }
     }
 
-    /// Calls `found` with each id whose scope contains `key`.
-    pub(super) fn each(&self, key: &[u8], found: &mut impl FnMut(u64)) {
-        if let Some(ids) = self.exact.get(key) {
-            ids.iter().for_each(|id| found(*id));
+    pub(super) fn is_empty(&self) -> bool {
+        self.exact.is_empty() && self.ranges.is_none()
+    }
+
+    /// The ids whose scopes overlap any of these ranges, in order. The ranges must be sorted and disjoint.
+    pub(super) fn find(&self, mut keys: &[Bounds<'_>]) -> Vec<u64> {
+        let mut found = Vec::new();
+        for (low, high) in keys {
+            let watched = self.exact.range::<[u8], _>((Included(*low), Included(*high)));
+            found.extend(watched.flat_map(|(_, ids)| ids));
         }
-        stab(&self.ranges, key, found);
+        stab(&self.ranges, &mut keys, &mut found);
+        found.sort_unstable();
+        found
     }
 }
+
+/// The first and the last key of a range.
+pub(super) type Bounds<'a> = (&'a [u8], &'a [u8]);
 
 type Link = Option<Box<Node>>;
 
@@ -206,18 +227,22 @@ fn join(left: Link, right: Link) -> Link {
     }
 }
 
-fn stab(link: &Link, key: &[u8], found: &mut impl FnMut(u64)) {
-    let Some(node) = link else { return };
-    if node.max_end.as_ref().is_some_and(|max| max.as_ref() <= key) {
-        return; // Everything below ends before the key.
+/// Visits the ranges in the order of their starts, and drops the keys that are before each start.
+fn stab(link: &Link, keys: &mut &[Bounds<'_>], found: &mut Vec<u64>) {
+    let has_key_before = |keys: &[Bounds<'_>], end: &Option<Bytes>| {
+        keys.first()
+            .is_some_and(|(key, _)| end.as_ref().is_none_or(|end| **key < **end))
+    };
+    work::count(1);
+    let Some(node) = link.as_ref().filter(|node| has_key_before(keys, &node.max_end)) else {
+        return;
+    };
+    stab(&node.left, keys, found);
+    *keys = &keys[keys.partition_point(|(_, high)| **high < *node.start)..];
+    if has_key_before(keys, &node.end) {
+        found.extend(&node.ids);
     }
-    stab(&node.left, key, found);
-    if node.start.as_ref() <= key {
-        if node.end.as_ref().is_none_or(|end| key < end.as_ref()) {
-            node.ids.iter().for_each(|id| found(*id));
-        }
-        stab(&node.right, key, found);
-    }
+    stab(&node.right, keys, found);
 }
 
 #[cfg(test)]
@@ -242,7 +267,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn finds_what_a_scan_finds(ops in proptest::collection::vec((scope(), 0u64..8, any::<bool>()), 1..60)) {
+        fn finds_what_a_scan_finds(ops in proptest::collection::vec((scope(), 0u64..8, any::<bool>()), 1..60), mut keys in proptest::collection::vec(proptest::collection::vec(0u8..4, 1..3), 0..6)) {
+            keys.sort();
+            keys.dedup();
+            let keys = Vec::from_iter(keys.chunks(2).map(|ends| (&ends[0][..], &ends[ends.len() - 1][..])));
             let mut matcher = Matcher::default();
             let mut all: BTreeMap<u64, Scope> = BTreeMap::new();
             for (scope, id, add) in ops {
@@ -254,13 +282,12 @@ mod tests {
                     all.insert(id, scope);
                 }
                 for key in (0u8..4).flat_map(|a| (0u8..5).map(move |b| if b == 4 { vec![a] } else { vec![a, b] })) {
-                    let mut found = Vec::new();
-                    matcher.each(&key, &mut |id| found.push(id));
-                    found.sort();
                     let expected: Vec<u64> =
                         all.iter().filter(|(_, scope)| scope.contains(&key)).map(|(id, _)| *id).collect();
-                    prop_assert_eq!(found, expected);
+                    prop_assert_eq!(matcher.find(&[(&key, &key)]), expected);
                 }
+                let expected = all.iter().filter(|(_, scope)| keys.iter().any(|(low, high)| scope.contains(low) || (*low..=*high).contains(&&scope.first()[..])));
+                prop_assert_eq!(matcher.find(&keys), Vec::from_iter(expected.map(|(id, _)| *id)));
             }
         }
     }
@@ -273,8 +300,7 @@ mod tests {
             matcher.insert(&Scope::Range(key(n), Some(key(n + 100))), u64::from(n));
         }
         assert!(depth(&matcher.ranges) < 60, "depth {}", depth(&matcher.ranges));
-        let mut found = 0;
-        matcher.each(&5_000u32.to_be_bytes(), &mut |_| found += 1);
-        assert_eq!(found, 100);
+        let key = 5_000u32.to_be_bytes();
+        assert_eq!(matcher.find(&[(&key, &key)]).len(), 100);
     }
 }

@@ -14,6 +14,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use bytes::Bytes;
 
 mod batch;
+mod by_key;
 mod cursor;
 mod epoch;
 mod events;
@@ -24,6 +25,7 @@ mod meter;
 mod outline;
 mod oversized;
 mod stream;
+mod work;
 
 pub use batch::{EventBatch, History};
 pub(crate) use batch::{Wanted, event_bytes};

@@ -5,7 +5,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::matcher::Scope;
+use super::matcher::{Bounds, Scope};
 use crate::store::bulk_delete::Census;
 use crate::store::chain::Place;
 use crate::types::Event;
@@ -14,12 +14,16 @@ use crate::types::Event;
 const MAX_BLOCKS: usize = 1024;
 /// The changes in a block before the first merge.
 const BLOCK_CHANGES: usize = 64;
-/// Longer keys are truncated.
-const KEY_BYTES: usize = 128;
+/// They are also merged when their keys have this many bytes.
+const MAX_BYTES: usize = 256 << 10;
+/// A block keeps this many bytes of its keys beyond their common prefix.
+const DISTINCT_BYTES: usize = 64;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Outline {
     blocks: Vec<Block>,
+    /// The bytes of the keys of all blocks but the last.
+    bytes: usize,
     merges: u32,
     /// The number of changes in the last block.
     filled: usize,
@@ -27,7 +31,7 @@ pub(crate) struct Outline {
     pub(super) unread: Option<Place>,
 }
 
-/// The changes from `first` up to the next block.
+/// The changes from `first` up to the next block. None of their keys is below `low` or above `high`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Block {
     first: Place,
@@ -35,13 +39,8 @@ struct Block {
     high: Vec<u8>,
 }
 
-fn truncated(key: &[u8]) -> &[u8] {
-    &key[..key.len().min(KEY_BYTES)]
-}
-
 fn begins_after(scope: &Scope, high: &[u8]) -> bool {
-    let (Scope::Key(start) | Scope::Range(start, _)) = scope;
-    truncated(start) > high
+    **scope.first() > *high
 }
 
 fn ends_before(scope: &Scope, low: &[u8]) -> bool {
@@ -59,6 +58,22 @@ impl Block {
         if *high > *self.high {
             high.clone_into(&mut self.high);
         }
+    }
+
+    /// Replaces long keys with shorter bounds that are about as selective. Returns their size.
+    fn shorten(&mut self) -> usize {
+        let common = self.low.iter().zip(&self.high).take_while(|(a, b)| a == b);
+        let length = common.count() + DISTINCT_BYTES;
+        self.low.truncate(length);
+        if self.high.len() > length
+            && let Some(last) = self.high[..length].iter().rposition(|byte| *byte < u8::MAX)
+        {
+            self.high.truncate(last + 1);
+            self.high[last] += 1;
+        }
+        self.low.shrink_to_fit();
+        self.high.shrink_to_fit();
+        self.low.len() + self.high.len()
     }
 }
 
@@ -104,28 +119,35 @@ impl Outline {
 
     /// Adds the next changes, whose keys are from `low` through `high`.
     pub(crate) fn add_many(&mut self, first: Place, low: &[u8], high: &[u8], count: usize) {
-        let (low, high) = (truncated(low), truncated(high));
         // Different revisions usually have distant keys, so they share a block only if blocks are scarce.
-        let is_scarce = self.blocks.len() >= MAX_BLOCKS / 4 * 3;
+        let is_scarce = self.blocks.len() >= MAX_BLOCKS / 4 * 3 || self.bytes >= MAX_BYTES / 4 * 3;
         if let Some(last) = self.blocks.last_mut()
-            && self.filled < BLOCK_CHANGES << self.merges
+            && self.filled < BLOCK_CHANGES.saturating_mul(2_usize.saturating_pow(self.merges))
             && (last.first.0 == first.0 || is_scarce)
         {
             last.include(low, high);
             self.filled += count;
             return;
         }
-        if self.blocks.len() == MAX_BLOCKS {
-            let mut blocks = std::mem::take(&mut self.blocks).into_iter();
-            while let Some((mut block, next)) = blocks.next().zip(blocks.next()) {
-                block.include(&next.low, &next.high);
-                self.blocks.push(block);
-            }
-            self.merges += 1;
+        self.bytes += self.blocks.last_mut().map_or(0, Block::shorten);
+        while self.blocks.len() == MAX_BLOCKS || self.bytes > MAX_BYTES && self.blocks.len() > 1 {
+            self.merge();
         }
         let (low, high) = (low.to_vec(), high.to_vec());
         self.blocks.push(Block { first, low, high });
         self.filled = count;
+    }
+
+    fn merge(&mut self) {
+        let mut blocks = std::mem::take(&mut self.blocks).into_iter();
+        (self.bytes, self.merges) = (0, self.merges.saturating_add(1));
+        while let Some(mut block) = blocks.next() {
+            if let Some(next) = blocks.next() {
+                block.include(&next.low, &next.high);
+            }
+            self.bytes += block.shorten();
+            self.blocks.push(block);
+        }
     }
 
     /// The first part of `places` that may have keys of `scope`.
@@ -140,20 +162,71 @@ impl Outline {
         (start < end).then_some(start..end)
     }
 
-    /// Returns a quick test of whether a scope may contain a changed key.
-    pub(super) fn matcher(&self) -> impl Fn(&Scope) -> bool {
-        let mut ranges: Vec<_> = self
-            .blocks
-            .iter()
-            .map(|block| (&block.low[..], &block.high[..]))
-            .collect();
+    /// Sorted, disjoint ranges that contain all changed keys.
+    pub(super) fn bounds(&self) -> Vec<Bounds<'_>> {
+        let mut ranges = Vec::from_iter(self.blocks.iter().map(|block| (&block.low[..], &block.high[..])));
         ranges.sort_unstable();
-        for at in 1..ranges.len() {
-            ranges[at].1 = ranges[at].1.max(ranges[at - 1].1);
+        ranges.dedup_by(|next, kept| {
+            let overlaps = next.0 <= kept.1;
+            if overlaps {
+                kept.1 = kept.1.max(next.1);
+            }
+            overlaps
+        });
+        ranges
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn covers(outline: &Outline, key: &[u8]) -> bool {
+        outline
+            .bounds()
+            .iter()
+            .any(|(low, high)| (*low..=*high).contains(&key))
+    }
+
+    #[test]
+    fn a_key_is_found_among_few_changes_wherever_long_keys_differ() {
+        const KEYS: u32 = 20_000;
+        for (before, after) in [
+            (0, 0),
+            (120, 0),
+            (130, 0),
+            (1000, 0),
+            (0, 60),
+            (0, 70),
+            (130, 5000),
+        ] {
+            for filler in [b'p', u8::MAX] {
+                let key =
+                    |n: u32| [vec![filler; before], n.to_be_bytes().into(), vec![filler; after]].concat();
+                let mut outline = Outline::default();
+                (0..KEYS).for_each(|n| outline.add((1, n), &key(n)));
+                let bytes = outline
+                    .blocks
+                    .iter()
+                    .map(|block| block.low.len() + block.high.len());
+                assert!(bytes.sum::<usize>() <= MAX_BYTES + 2 * key(0).len());
+                for n in (0..KEYS).step_by(97).chain([63, 64, KEYS - 1]) {
+                    let scope = Scope::Key(key(n).into());
+                    assert!(covers(&outline, &key(n)));
+                    let run = outline.next_run(&scope, (1, 0)..(1, KEYS)).unwrap();
+                    assert!(run.contains(&(1, n)), "{before}, {after}: {n} is not in {run:?}");
+                    assert!(run.end.1 - run.start.1 <= 512, "{before}, {after}: {run:?}");
+                }
+            }
         }
-        move |scope| {
-            let first = ranges.partition_point(|(_, high)| begins_after(scope, high));
-            ranges.get(first).is_some_and(|(low, _)| !ends_before(scope, low))
-        }
+    }
+
+    #[test]
+    fn keys_that_are_larger_than_an_outline_are_found() {
+        let key = |n: u8| vec![n; MAX_BYTES];
+        let mut outline = Outline::default();
+        (0..200).for_each(|n| outline.add((n.into(), 0), &key(n)));
+        assert!(outline.bytes <= MAX_BYTES);
+        assert!((0..200).all(|n| covers(&outline, &key(n))));
     }
 }

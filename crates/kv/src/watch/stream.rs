@@ -1,6 +1,6 @@
 //! A client's watch stream: its watchers by the client's ids, and its unsent responses.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use super::events::Piece;
 use super::{Events, WatchResponse};
@@ -29,6 +29,10 @@ pub(super) struct Stream {
     /// Whether the answer to a progress request is in the queue. The next answer waits until this one is
     /// taken.
     pub(super) progress: bool,
+    /// Each watcher, after the revision from which it allows an answer to a progress request.
+    pub(super) ready_at: BTreeSet<(i64, u64)>,
+    /// The revision from which its unanswered progress request is due, if it has one.
+    pub(super) due_at: Option<i64>,
 }
 
 impl Stream {
@@ -98,7 +102,7 @@ impl Stream {
 
     /// Decides whether the stream is full, after its queue has changed: from half of `bound` on, and until
     /// only a quarter is left. Returns whether that is new. It seldom is, since the hub then looks at all
-    /// watchers of the stream.
+    /// unsynced watchers of the stream.
     pub(super) fn update_full(&mut self, bound: usize) -> bool {
         let limit = if self.full { bound / 4 } else { bound / 2 };
         let full = self.queued > limit;

@@ -262,33 +262,22 @@ fn unread_progress_notifications_do_not_pile_up() {
 }
 
 #[test]
-fn a_client_that_never_reads_its_answers_is_reported() {
+fn the_answers_that_a_client_has_not_read_are_counted() {
     let (_kv, mut hub, stream) = small();
     let other = hub.open();
     hub.create(other, watch("a", 0));
-    for _ in 0..100_000 {
-        hub.create(stream, watch("a", 0));
-        let id = hub.next(stream).unwrap().watch_id;
-        hub.cancel(stream, id);
-        assert!(hub.next(stream).unwrap().canceled);
+    let twice = WatchRequest {
+        watch_id: 9,
+        ..watch("a", 0)
+    };
+    // The hub refuses the second, which needs an answer too. It ignores the second cancellation.
+    (0..2).for_each(|_| hub.create(stream, twice.clone()));
+    (0..2).for_each(|_| hub.cancel(stream, 9));
+    for left in (1..=3).rev() {
+        assert_eq!(hub.queued_answers(stream), left);
+        hub.next(stream).unwrap();
     }
-    assert_eq!(hub.take_overrun(), [], "whoever reads may go on for ever");
-    let mut asked = 0;
-    while hub.take_overrun().is_empty() {
-        // The hub refuses this, which needs an answer too.
-        let twice = WatchRequest {
-            watch_id: 9,
-            ..watch("a", 0)
-        };
-        hub.create(stream, twice);
-        asked += 1;
-        assert!(asked < 100_000, "never reported");
-    }
-    let mut queued = 0;
-    while hub.next(stream).is_some() {
-        queued += 1;
-    }
-    assert_eq!(queued, asked - 1, "nothing was queued beyond the bound");
+    assert_eq!(hub.queued_answers(stream), 0);
     hub.close(stream);
     assert!(hub.next(other).unwrap().created);
 }

@@ -259,3 +259,24 @@ fn the_events_of_other_streams_do_not_take_the_view_of_a_slow_watcher() {
     let responses = member.responses(slow);
     assert!(!responses[0].canceled && responses[0].events.len() >= 3000);
 }
+
+#[test]
+fn a_cursors_view_is_dropped_when_the_file_has_grown_too_much() {
+    for (allowed, is_canceled) in [(u64::MAX, false), (100_000, true)] {
+        let mut member = Member::new(3000);
+        member.kv.limit_view_growth(|_| allowed);
+        let slow = member.watch("a", "b", 0);
+        member.delete();
+        member.put_and_compact("c");
+        apply(&mut member.kv, &Command::Put(put("c", "v".repeat(4 << 20)))).unwrap();
+        jobs(&mut member.kv, true);
+        let view = member.kv.read_view();
+        assert!(
+            view.growth_mark() >= member.kv.limit_view_growth(|_| allowed),
+            "it is new"
+        );
+        let mark = member.kv.limit_view_growth(|_| allowed);
+        assert!(member.kv.read_view().growth_mark() >= mark);
+        assert_eq!(member.responses(slow)[0].canceled, is_canceled);
+    }
+}

@@ -71,6 +71,11 @@ impl Unchecked {
         Some(String::from_utf8_lossy(&text.ok()?).into_owned())
     }
 
+    /// Completes if a view that is being uploaded must be dropped, to keep the store from filling its space.
+    pub fn view_outgrown(&self, view: &quorate_kv::ReadView) -> impl Future<Output = Error> + Send + use<> {
+        self.gate.view_outgrown(view)
+    }
+
     /// Replicates a [history marker](Command::history_marker), and returns the index of its entry.
     ///
     /// # Errors

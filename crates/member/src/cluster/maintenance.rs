@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate::TransferError;
 use quorate_base::NodeId;
 use quorate_kv::{Alarm, AlarmAction, AlarmKind, Command, HashKv, Kv, NoRoom, ReadView, Response};
@@ -23,6 +24,8 @@ const PAUSE: Duration = Duration::from_millis(200);
 pub struct SnapshotView {
     /// The store.
     pub view: ReadView,
+    /// Completes if the view must be dropped before it has been sent.
+    pub outgrown: BoxFuture<'static, Error>,
     /// The members.
     pub members: Vec<MemberInfo>,
     /// Hold this until the snapshot is sent. It limits the number of concurrent snapshots.
@@ -191,7 +194,8 @@ impl Cluster {
     async fn snapshot_view(&self, caller: &Caller) -> Result<(SnapshotView, i64), Error> {
         let permit = self.gate.admit_local(caller).await?;
         permit.check_root().await?;
-        let turn = self.state.snapshots.clone().acquire_owned().await;
+        let turn = self.state.snapshots.clone().acquire_owned();
+        let turn = self.gate.budget.await_snapshot_turn(turn).await;
         // Waiting longer would make the client time out, although a stale snapshot may be all that is left.
         let synced = tokio::time::timeout(self.member.cut_off_after(), permit.store().sync_if_led()).await;
         let is_stale = !matches!(synced, Ok(Ok(true)));
@@ -202,6 +206,7 @@ impl Cluster {
         let (view, revision) = view_for_root(permit).await?;
         let snapshot = SnapshotView {
             permit: turn,
+            outgrown: Box::pin(self.gate.view_outgrown(&view)),
             view,
             members: self.members_unchecked(),
             is_stale,

@@ -4,6 +4,7 @@
 
 pub(crate) mod full_disk;
 mod tombstones;
+pub(crate) mod views;
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;

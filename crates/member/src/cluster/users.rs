@@ -14,7 +14,7 @@ use quorate_proto::quoratepb::auth_command::Change;
 use tracing::field::display;
 
 use crate::gate::audit::Protocol;
-use crate::gate::auth::{USERS_LEVEL, stored_hash, tokens};
+use crate::gate::auth::{Revoked, USERS_LEVEL, stored_hash, tokens};
 use crate::gate::permit::{Permit, Rows};
 use crate::{Caller, Cluster, Code, Error, LoginError, Reply};
 
@@ -189,13 +189,16 @@ impl Cluster {
             return Ok(());
         };
         let hash = tokens::hash(secret);
-        if !auth.log_out(&hash) {
+        if auth.tokens.revoke(&hash) {
+            auth.end_watchers(Revoked::Token(hash.clone()));
+            if index == tokens::LOCAL_INDEX {
+                return Ok(());
+            }
+        } else {
             // This member has restarted, or the token has expired here while a copy of it is in use elsewhere.
             if !auth.tokens.pace_unknown_logout().await {
                 return Err(Error::NotExecuted(quorate::Reason::Busy));
             }
-        } else if index == tokens::LOCAL_INDEX {
-            return Ok(());
         }
         self.member.check_level(USERS_LEVEL)?;
         let logout = Command::Auth(AuthChange::logout(hash));

@@ -69,6 +69,15 @@ impl Default for AuthOptions {
     }
 }
 
+/// The tokens of a logout.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Revoked {
+    /// The token with this hash.
+    Token(Bytes),
+    /// Any token, because a snapshot may have skipped its logout.
+    Unknown,
+}
+
 /// Users and roles as this member has last applied them, and its tokens.
 #[derive(Debug)]
 pub struct Authentication {
@@ -76,8 +85,8 @@ pub struct Authentication {
     /// Whether authentication is on. Every request asks this first.
     enabled: AtomicBool,
     pub(crate) tokens: Tokens,
-    /// The hashes of logged-out tokens whose watchers the hub has yet to cancel.
-    logouts: Mutex<Vec<Bytes>>,
+    /// The tokens whose watchers the hub has yet to end.
+    revoked: Mutex<Vec<Revoked>>,
     pub jwt: Option<Arc<Jwt>>,
     pub(crate) passwords: Passwords,
     users_by_certificate: bool,
@@ -101,7 +110,7 @@ impl Authentication {
             state: watch::Sender::default(),
             enabled: AtomicBool::new(false),
             tokens: Tokens::new(ttl.unwrap_or(default.token_ttl)),
-            logouts: Mutex::default(),
+            revoked: Mutex::default(),
             jwt: options.jwt.clone(),
             passwords: Passwords::new(cost.unwrap_or(default.bcrypt_cost)),
             users_by_certificate: options.users_by_certificate,
@@ -124,7 +133,9 @@ impl Authentication {
     pub fn applied(&self, auth: &Auth, command: &Command, index: u64) {
         match command {
             Command::Auth(change) if let Some(hash) = change.revoked_token() => {
-                self.log_out(hash);
+                self.tokens.revoke(hash);
+                // A watcher outlives the expiry of its token, so an unknown token may have some too.
+                self.end_watchers(Revoked::Token(Bytes::copy_from_slice(hash)));
             }
             Command::Auth(AuthChange(Change::Login(login))) => self.tokens.add(auth, login, index),
             Command::Auth(AuthChange(Change::Disable(_))) => self.tokens.clear(),
@@ -134,19 +145,18 @@ impl Authentication {
         }
     }
 
-    /// Ends the token with this hash, and its watchers. Returns whether this member knew the token.
-    pub(crate) fn log_out(&self, hash: &[u8]) -> bool {
-        let was_known = self.tokens.revoke(hash);
-        // A watcher outlives the expiry of its token, so an unknown token may have some too.
-        let mut logouts = self.logouts.lock().unwrap_or_else(PoisonError::into_inner);
-        logouts.push(Bytes::copy_from_slice(hash));
+    /// Makes the hub end the watchers of revoked tokens, and wakes the [subscribers](Self::subscribe).
+    pub(crate) fn end_watchers(&self, of: Revoked) {
+        self.revoked
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .push(of);
         self.state.send_modify(|_| {});
-        was_known
     }
 
-    /// The hashes of the tokens that were logged out since the last call. Each logout wakes the [subscribers](Self::subscribe).
-    pub(crate) fn take_logouts(&self) -> Vec<Bytes> {
-        std::mem::take(&mut self.logouts.lock().unwrap_or_else(PoisonError::into_inner))
+    /// The tokens that were revoked since the last call.
+    pub(crate) fn take_revoked(&self) -> Vec<Revoked> {
+        std::mem::take(&mut self.revoked.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     /// Notes that a snapshot has replaced the store. Call this before its users and roles are published.
@@ -157,6 +167,9 @@ impl Authentication {
         }
         // A skipped logout leaves no trace at all.
         self.tokens.end_replicated();
+        if auth.is_enabled() && self.jwt.is_none() {
+            self.end_watchers(Revoked::Unknown);
+        }
     }
 
     pub fn is_enabled(&self) -> bool {

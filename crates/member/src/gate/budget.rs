@@ -3,22 +3,22 @@
 //!
 //! A request may wait for a pool only while it holds nothing of that pool or of a later one, in the order
 //! requests, views, responses. So waiting cannot deadlock. Whatever is held while a client is awaited is covered
-//! by a [`Transfer`], so that the client cannot hold it indefinitely.
+//! by a [`Transfer`], so that the client cannot keep it from others indefinitely.
 
 mod accounts;
 mod large_reads;
 mod link;
 mod message;
+mod pins;
 mod pool;
 
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use quorate::MetricsText;
 use quorate_base::Shrink;
-use quorate_env::HashMap;
 use quorate_kv::ReadView;
 use quorate_kv::watch::{HubOptions, Meter};
 
@@ -27,8 +27,9 @@ use crate::limits::{self, Limits};
 pub use crate::memory_limit::{LimitTooSmall, MemoryLimit};
 #[doc(hidden)]
 pub use accounts::{Claim, ClientUsage};
-pub use link::{Link, Transfer};
+pub use link::{Holds, Link, Transfer};
 pub use message::{Payload, Received, Upload};
+pub use pins::PinnedTables;
 pub use pool::Reservation;
 pub(crate) use pool::{Lane, Pool};
 
@@ -58,14 +59,17 @@ pub struct Budget {
     requests: Arc<Pool>,
     /// The store's in-memory tables that views keep alive.
     pub(crate) views: Arc<Pool>,
-    /// The reservations in `views`, by the address of their table.
-    pinned: Mutex<HashMap<usize, Weak<Reservation>>>,
+    pins: pins::Pins,
+    /// Whether a view keeps a replaced file of the store open, whose cache is in no pool.
+    pub(crate) has_old_file: AtomicBool,
     /// Responses that are being read, encoded or sent.
     pub(crate) responses: Arc<Pool>,
     /// Events on their way to watchers. Nothing waits for these: watchers fall back to history instead.
     pub(crate) events: Meter,
     pub(crate) event_capacity: usize,
     pub(crate) large_reads: large_reads::LargeReads,
+    /// Has a clone for each request that waits for its turn to take a snapshot.
+    snapshot_waiters: Arc<()>,
     accounts: accounts::Accounts,
     refusals: AtomicU64,
     stalls: AtomicU64,
@@ -88,6 +92,7 @@ impl Budget {
         // The shares leave a reserve of at least half the cache's size. The allocator keeps pages that one
         // thread has read and another has evicted.
         let cache_bytes = percent(30).saturating_sub(32 * MIB).max(16 * MIB);
+        let views = Pool::new(shrink.limit("pool.views", percent(7), 256 << 10..=8 << 20));
         Budget {
             limit,
             shrink,
@@ -96,12 +101,14 @@ impl Budget {
             stall_timeout,
             queued: Pool::new(percent(6)),
             requests: Pool::new(shrink.limit("pool.requests", percent(14), 1 << 20..=8 << 20)),
-            views: Pool::new(shrink.limit("pool.views", percent(7), 256 << 10..=8 << 20)),
-            pinned: Mutex::default(),
+            pins: pins::Pins::new(&views),
+            views,
+            has_old_file: AtomicBool::new(false),
             responses: Pool::new(shrink.limit("pool.responses", percent(20), 4 << 20..=64 << 20)),
             events: Meter::default(),
             event_capacity: shrink.limit("pool.events", percent(8), 1 << 20..=8 << 20),
             large_reads: Default::default(),
+            snapshot_waiters: Arc::default(),
             accounts: accounts::Accounts::default(),
             refusals: AtomicU64::new(0),
             stalls: AtomicU64::new(0),
@@ -230,8 +237,8 @@ impl Budget {
         &self,
         bytes: RangeInclusive<usize>,
     ) -> Result<Reservation, MemoryError> {
-        // Connections that have stalled are closed within this time. A client that still holds memory then is reading slowly.
-        let max_wait = self.stall_timeout / 3 * 2;
+        // Transfers that have stalled are ended within this time. A client that still holds memory then is reading slowly.
+        let max_wait = self.stall_timeout.saturating_mul(5) / 2;
         let reserved = self.responses.reserve_whole(bytes, max_wait).await;
         reserved.ok_or_else(|| self.refuse(MemoryError::Overloaded))
     }
@@ -248,16 +255,8 @@ impl Budget {
 
     /// Accounts for the tables that a view keeps alive. Views that share a table share its reservation.
     #[doc(hidden)]
-    pub fn pin(&self, view: &ReadView) -> Vec<Arc<Reservation>> {
-        let mut pinned = self.pinned.lock().unwrap_or_else(PoisonError::into_inner);
-        pinned.retain(|_, reservation| reservation.strong_count() > 0);
-        let pin = |(address, bytes)| {
-            let shared = pinned.get(&address).and_then(Weak::upgrade);
-            let reservation = shared.unwrap_or_else(|| Arc::new(self.views.charge(bytes)));
-            pinned.insert(address, Arc::downgrade(&reservation));
-            reservation
-        };
-        view.pinned_memory().map(pin).collect()
+    pub fn pin(&self, view: &ReadView) -> PinnedTables {
+        self.pins.pin(view.pinned_memory())
     }
 
     /// Counts a refusal and returns its error.
@@ -275,7 +274,7 @@ impl Budget {
         self.refusals.load(Relaxed)
     }
 
-    /// How many connections were closed because they had stalled.
+    /// How many connections and streams were ended because they had stalled.
     pub fn stalled_connections(&self) -> u64 {
         self.stalls.load(Relaxed)
     }
@@ -287,13 +286,43 @@ impl Budget {
         pools.iter().any(|pool| pool.waiting() > 0)
     }
 
-    fn is_contended(&self) -> bool {
-        self.has_waiters() || self.events_are_full()
+    /// Awaits the turn to take a snapshot. Stalled snapshots are ended meanwhile.
+    pub(crate) async fn await_snapshot_turn<T>(&self, turn: impl Future<Output = T>) -> T {
+        let _waiter = self.snapshot_waiters.clone();
+        turn.await
     }
 
-    /// Completes when a transfer on `link` has stalled. The caller must then close the connection.
+    fn is_needed(&self, memory: Holds) -> bool {
+        let is_short = |pool: &Pool| pool.waiting() > 0 || pool.is_full();
+        match memory {
+            Holds::Nothing => false,
+            Holds::Request => is_short(&self.requests),
+            Holds::Response => {
+                is_short(&self.responses) || is_short(&self.views) || self.has_old_file.load(Relaxed)
+            }
+            Holds::Snapshot => {
+                self.is_needed(Holds::Response) || Arc::strong_count(&self.snapshot_waiters) > 1
+            }
+            Holds::Events => self.events_are_full(),
+            Holds::ConvertedEvents => self.events_are_full() || is_short(&self.responses),
+        }
+    }
+
+    /// After a stream's reset, completes if its link goes on holding memory that is needed.
+    pub async fn still_needed(&self, link: &Link) {
+        loop {
+            tokio::time::sleep(self.stall_timeout / 2).await;
+            if link.holds(|memory| self.is_needed(memory)) {
+                return;
+            }
+        }
+    }
+
+    /// Completes when a transfer on `link` has stalled and its memory is needed. The caller must then end the link's
+    /// stream or connection.
     pub async fn stalled(&self, link: &Link) {
-        link.stalled(self.stall_timeout, || self.is_contended()).await;
+        link.stalled(self.stall_timeout, |memory| self.is_needed(memory))
+            .await;
         self.stalls.fetch_add(1, Relaxed);
     }
 
@@ -318,7 +347,14 @@ impl Budget {
         let pools = [
             of("queued", &self.queued),
             of("requests", &self.requests),
-            of("views", &self.views),
+            (
+                "views",
+                [
+                    self.views.capacity(),
+                    self.views.used() + self.pins.in_reserve(),
+                    self.views.waiting(),
+                ],
+            ),
             of("responses", &self.responses),
             ("events", [self.event_capacity, self.events.bytes(), 0]),
         ];
@@ -349,7 +385,7 @@ impl Budget {
         );
         page.counter(
             "quorate_stalled_connections_total",
-            "Client connections closed because a request or response made no progress.",
+            "Client connections and streams ended because they made no progress while their memory was needed.",
             self.stalls.load(Relaxed),
         );
     }

@@ -6,13 +6,13 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use quorate_base::NodeId;
-use quorate_kv::Alarm;
+use quorate_kv::{Alarm, ReadView};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
 use super::Gate;
 use super::capacity::{Capacity, Disk, Report};
-use crate::Error;
+use crate::{Code, Error};
 
 /// What a member knows about its own disk and those of the others.
 #[derive(Debug, Default)]
@@ -25,6 +25,8 @@ pub(crate) struct Disks {
     pub has_been_full: AtomicBool,
     /// The part of this member's store that does not count toward the quota.
     pub quota_exempt_bytes: AtomicU64,
+    /// Views with a lower [growth mark](ReadView::growth_mark) must be dropped.
+    pub lowest_growth_mark: watch::Sender<u64>,
     pub known: Mutex<Known>,
     pub changed: Notify,
 }
@@ -104,6 +106,26 @@ impl Gate {
     pub async fn withdrawn(&self) {
         // The sender lives as long as `self`.
         let _ = self.disks.withdrawn.subscribe().wait_for(|is| *is).await;
+    }
+
+    /// Completes with the reader's error when this view must be dropped to keep the store from filling its space. Await
+    /// this wherever a view waits for something outside this member.
+    pub fn view_outgrown(&self, view: &ReadView) -> impl Future<Output = Error> + Send + use<> {
+        let (disks, mark) = (self.disks.clone(), view.growth_mark());
+        async move {
+            // The sender lives as long as `disks`.
+            let _ = disks
+                .lowest_growth_mark
+                .subscribe()
+                .wait_for(|lowest| mark < *lowest)
+                .await;
+            Error::Refused {
+                code: Code::Unavailable,
+                message: "etcdserver: the response is incomplete because it was read too slowly while the store was \
+                          running out of space"
+                    .into(),
+            }
+        }
     }
 
     /// Adds the NOSPACE alarms that are in force although too few members have the space to commit them.

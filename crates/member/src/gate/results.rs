@@ -10,7 +10,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use quorate_kv::{Applied, Detail, StreamedResponse};
 
-use super::budget::{Budget, Reservation};
+use super::budget::{Budget, PinnedTables};
 use super::permit::Permit;
 use crate::Error;
 
@@ -29,7 +29,7 @@ pub enum Kept {
 pub struct Written {
     pub(crate) response: StreamedResponse,
     /// Accounts for its view.
-    _pins: Vec<Arc<Reservation>>,
+    _pins: Arc<PinnedTables>,
 }
 
 impl Written {
@@ -38,7 +38,7 @@ impl Written {
         // Reads alone may fill the pool. They can wait and this cannot, so it may draw on the reserve.
         let has_room = budget.views.used() < 2 * budget.views.capacity();
         has_room.then(|| Written {
-            _pins: budget.pin(response.view()),
+            _pins: Arc::new(budget.pin(response.view())),
             response,
         })
     }

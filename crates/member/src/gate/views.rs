@@ -8,7 +8,7 @@ use quorate_kv::reserved::Limit;
 use quorate_kv::zookeeper::Tree;
 use quorate_kv::{Kv, ListError, ReadView};
 
-use super::budget::{Budget, Lane, MemoryError, Reservation, UNACCOUNTED_BYTES};
+use super::budget::{Budget, Lane, MemoryError, PinnedTables, Reservation, UNACCOUNTED_BYTES};
 use super::permit::Permit;
 use super::workers::Work;
 use crate::Error;
@@ -36,7 +36,7 @@ pub struct Latest<'a> {
 #[derive(Debug)]
 pub struct PinnedView {
     view: ReadView,
-    _pins: Vec<Arc<Reservation>>,
+    _pins: PinnedTables,
 }
 
 impl<'a> Latest<'a> {

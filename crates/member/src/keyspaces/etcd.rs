@@ -28,5 +28,7 @@ impl Deref for Etcd {
 
 pub(crate) struct Shared {
     pub hub: hub::HubClient,
+    /// Whether this member has allowed the leader to batch its entries.
+    pub may_lag: std::sync::atomic::AtomicBool,
     pub permitted: leases::permitted::Permitted,
 }

@@ -3,6 +3,7 @@
 //! message or a member was lost.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
 use crate::Handles;
@@ -38,9 +39,11 @@ pub(crate) async fn run(handles: Arc<Handles>) {
         };
         let allow = watched == 0 && commit.0.saturating_sub(before.0) >= BUSY;
         let was_allowed = std::mem::replace(&mut allowed, allow);
-        if let Some(leader) = handles.leader().filter(|leader| *leader != handles.id())
-            && (allow || was_allowed)
-        {
+        let leader = handles.leader().filter(|leader| *leader != handles.id());
+        // This stays set for one more interval, in which the last batch arrives.
+        let may_lag = leader.is_some() && (allow || was_allowed);
+        handles.etcd.state.may_lag.store(may_lag, SeqCst);
+        if let Some(leader) = leader.filter(|_| may_lag) {
             // Leaders of earlier releases refuse this and never batch.
             let request = Request::AllowLag(allow);
             let sent = peer_requests::send::<bytes::Bytes>(handles.own_store(), leader, &request);

@@ -30,7 +30,7 @@ pub struct KvMachine {
     /// Why a command was applied only in part. Nothing is published until the store is rebuilt.
     failure: Option<String>,
     /// The durable index, the number of alarms and whether the disk was full, at the last request for a job.
-    space: (Index, usize, bool),
+    space: (Index, usize, bool, bool),
 }
 
 impl KvMachine {
@@ -51,7 +51,7 @@ impl KvMachine {
 
             observer,
             failure: None,
-            space: (Index::ZERO, 0, false),
+            space: (Index::ZERO, 0, false, false),
         };
         machine.status.had_data.store(had_data, Relaxed);
         machine.publish_state(&machine.kv.read());
@@ -230,9 +230,15 @@ impl StateMachine for KvMachine {
             self.publish_damage(&kv);
         }
 
-        let space = (kv.durable(), kv.alarms().len(), kv.space_low());
+        let space = (
+            kv.durable(),
+            kv.alarms().len(),
+            kv.space_low(),
+            kv.has_readers_of_old_file(),
+        );
         if std::mem::replace(&mut self.space, space) != space {
             self.status.space_changed.notify_one();
+            self.status.flushed.notify_one();
         }
         drop(kv);
         self.status.work_done.notify_waiters();

@@ -37,6 +37,8 @@ pub struct StoreStatus {
     pub work_done: Notify,
     /// Notified after a flush, and when the number of alarms or the state of the disk has changed.
     pub space_changed: Notify,
+    /// The same, for a second task.
+    pub(crate) flushed: Notify,
     /// Notified when ZooKeeper's or Consul's data may have changed.
     pub(crate) keyspace_written: Notify,
     pub(crate) keyspaces_are_separate: AtomicBool,

@@ -15,36 +15,24 @@ use axum::response::Response;
 use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, TryFutureExt};
 use hyper::body::Incoming;
-use hyper::server::conn::{http1, http2};
+use hyper::server::conn::http1;
 use hyper::service::Service;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use quorate::when_woken;
 use quorate_admin::wire::GRPC_METHOD;
 use quorate_etcd::{ChunkJoiner, GrpcResponse, Peer, is_grpc};
-use quorate_replica::budget::Link;
 use tokio::sync::watch;
 
 use super::authority::{AnyAuthority, PREFACE};
 use super::consul::{self, Consul, may_block};
 use super::cork::{Cork, drive};
 use super::parked::{self, Parked, Parking};
-use super::{Context, TEXT, console, not_found, origins, routes, text};
+use super::{Context, TEXT, console, http2, not_found, origins, routes, text};
 use crate::config::Serves;
 use crate::listener::{ByteStream, Connection, ConnectionHandler, ConnectionSlot};
 
-/// Bytes of headers that a request may have: the default of etcd's gRPC library. Users' tokens are in
-/// headers.
-const MAX_HEADERS: u32 = 16 << 20;
-
-/// Bytes that a client may send on all its streams before they are read. `h2` takes many small unread frames
-/// for an attack and ends the connection, but allows more of them in a larger window. etcd's Go client sends
-/// each lease renewal in a frame of its own, 15 bytes long. With this window, `h2` allows as many of these as
-/// fit into the window of one stream, 1 MiB. Then the client waits.
-const CONNECTION_WINDOW: u32 = 40 << 20;
-const _: () = assert!(CONNECTION_WINDOW as usize > Link::MAX_QUEUED_BYTES);
-
-/// The approximate resident memory of hyper's connections.
+/// The approximate resident memory of a connection's protocol.
 const HTTP1_BYTES: usize = 12 << 10;
 const HTTP2_BYTES: usize = 20 << 10;
 
@@ -108,7 +96,7 @@ impl ConnectionHandler for HttpHandler {
                 // The HTTP layer holds the stalled bytes, and releases them only with the connection.
                 () = when_woken(replica.common().budget().stalled(&peer.link)) => {
                     let remote = peer.address.map(|address| address.to_string());
-                    tracing::warn!(remote, "closing a client connection that does not read its response or finish its request");
+                    tracing::warn!(remote, "closing a client connection that makes no progress, because its memory is needed");
                 }
             }
         })
@@ -131,14 +119,15 @@ impl Service<Request<Incoming>> for ConnectionService {
     type Future = GrpcResponse;
 
     fn call(&self, request: Request<Incoming>) -> Self::Future {
+        let request = request.map(Body::new);
         if let Api::Etcd { .. } = self.handler.api {
-            return self.check_and_dispatch(request);
+            return self.check_and_dispatch(&self.peer, request);
         }
         if let Some(answered) = self.parking.take() {
             return answered.response;
         }
         let keeps_alive = parked::keeps_alive(&request).filter(|_| may_block(&request));
-        let response = self.check_and_dispatch(request);
+        let response = self.check_and_dispatch(&self.peer, request);
         let Some(keeps_alive) = keeps_alive else {
             return response;
         };
@@ -152,11 +141,11 @@ impl Service<Request<Incoming>> for ConnectionService {
 
 impl ConnectionService {
     /// The only way to a front end, so that no route or fast path can skip the origin check.
-    fn check_and_dispatch(&self, request: Request<Incoming>) -> GrpcResponse {
+    fn check_and_dispatch(&self, peer: &Peer, request: Request<Body>) -> GrpcResponse {
         let HttpHandler { ctx, api } = &*self.handler;
         let is_consul = matches!(api, Api::Consul(_));
         let origin = match origins::check(&ctx.config, !is_consul, &request) {
-            Ok(None) => return self.dispatch(request),
+            Ok(None) => return self.dispatch(peer, request),
             Ok(Some(origin)) => origin,
             Err(refusal) => {
                 ctx.recent.refused_origins.fetch_add(1, Relaxed);
@@ -167,7 +156,7 @@ impl ConnectionService {
         let response = if request.method() == Method::OPTIONS {
             self.answer(request, text(StatusCode::OK, TEXT, ""))
         } else {
-            self.dispatch(request)
+            self.dispatch(peer, request)
         };
         let allow = if is_consul { consul::allow } else { origins::allow };
         Box::pin(response.map_ok(move |mut response| {
@@ -177,31 +166,31 @@ impl ConnectionService {
     }
 
     /// Responds without serving the request.
-    fn answer(&self, request: Request<Incoming>, response: Response) -> GrpcResponse {
+    fn answer(&self, request: Request<Body>, response: Response) -> GrpcResponse {
         let ctx = self.handler.ctx.clone();
         Box::pin(async move {
-            ctx.etcd.discard_body(Body::new(request.into_body())).await;
+            ctx.etcd.discard_body(request.into_body()).await;
             Ok(response)
         })
     }
 
-    fn dispatch(&self, mut request: Request<Incoming>) -> GrpcResponse {
+    fn dispatch(&self, peer: &Peer, mut request: Request<Body>) -> GrpcResponse {
         let HttpHandler { ctx, api } = &*self.handler;
         let (serves, router) = match api {
             Api::Etcd { serves, router } => (serves, router),
             Api::Consul(consul) => {
                 let peer = quorate_consul::Peer {
-                    address: self.peer.address,
-                    link: self.peer.link.clone(),
+                    address: peer.address,
+                    link: peer.link.clone(),
                 };
-                return consul.serve(peer, &self.socket, request.map(Body::new));
+                return consul.serve(peer, &self.socket, request);
             }
         };
         if matches!(serves, Serves::Everything | Serves::Grpc) && is_grpc(&request) {
             if request.uri().path() == GRPC_METHOD {
-                return console::serve_grpc(ctx, &self.peer, request);
+                return console::serve_grpc(ctx, peer, request);
             }
-            return ctx.etcd.serve_grpc(&self.peer, request);
+            return ctx.etcd.serve_grpc(peer, request);
         }
         if *serves == Serves::Grpc {
             return Box::pin(async { Ok(not_found()) });
@@ -209,9 +198,9 @@ impl ConnectionService {
         if request.headers().contains_key(header::UPGRADE) {
             request.extensions_mut().insert(self.slot.clone());
         }
-        request.extensions_mut().insert(self.peer.clone());
+        request.extensions_mut().insert(peer.clone());
         request.extensions_mut().insert(self.joiner.clone());
-        Box::pin(TowerToHyperService::new(router.clone()).call(request.map(Body::new)))
+        Box::pin(TowerToHyperService::new(router.clone()).call(request))
     }
 }
 
@@ -275,28 +264,15 @@ async fn serve_http1(
 
 async fn serve_http2(service: &Arc<ConnectionService>, stop: &mut watch::Receiver<bool>) {
     let (socket, _memory) = (&service.socket, service.peer.link.overhead(HTTP2_BYTES));
-    let config = &service.handler.ctx.config;
-    // A request that waits for memory is not read, so the window bounds what the connection holds of it.
-    let stream_window = service.handler.ctx.replica.common().budget().receive_window() as u32;
-    let mut connection = http2::Builder::new(TokioExecutor::new())
-        .timer(TokioTimer::new())
-        // Pings also find a client that is gone behind a proxy that is still there.
-        .keep_alive_interval(config.keep_alive_interval)
-        .keep_alive_timeout(config.keep_alive_timeout)
-        // A client has one stream for each call in flight. h2 remembers twice this many reset streams for five
-        // seconds, but only 8,192 if there is no limit.
-        .max_concurrent_streams(Some(config.max_concurrent_streams).filter(|max| *max < u32::MAX))
-        .max_header_list_size(MAX_HEADERS)
-        .initial_stream_window_size(stream_window)
-        .initial_connection_window_size(CONNECTION_WINDOW)
-        // Clients cancel calls and watches in bursts.
-        .max_pending_accept_reset_streams(4096)
-        .serve_connection(TokioIo::new(socket.clone()), service.clone());
-    tokio::select! {
-        ended = drive(Pin::new(&mut connection), socket) => return log_end(ended),
-        _ = when_woken(stop.wait_for(|stop| *stop)) => Pin::new(&mut connection).graceful_shutdown(),
-    }
-    log_end(drive(Pin::new(&mut connection), socket).await);
+    let respond = |link, request| {
+        let peer = Peer {
+            link,
+            ..service.peer.clone()
+        };
+        service.check_and_dispatch(&peer, request)
+    };
+    let served = http2::serve(&service.handler.ctx, &service.peer, socket.clone(), respond, stop);
+    log_end(drive(pin!(served), socket).await);
 }
 
 fn log_end(ended: Result<(), impl std::error::Error>) {

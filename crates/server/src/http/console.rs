@@ -7,7 +7,6 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{any, get};
-use hyper::body::Incoming;
 use quorate_admin::wire::HTTP_PREFIX;
 use quorate_console::http::Client;
 use quorate_console::{Console, pages};
@@ -64,9 +63,9 @@ async fn call(State(ctx): Ctx, request: Request) -> Response {
     ctx.console().serve_http(&client(&peer), request).await
 }
 
-pub(super) fn serve_grpc(ctx: &Arc<Context>, peer: &Peer, request: Request<Incoming>) -> GrpcResponse {
+pub(super) fn serve_grpc(ctx: &Arc<Context>, peer: &Peer, request: Request<Body>) -> GrpcResponse {
     let (console, client) = (ctx.console(), client(peer));
-    Box::pin(async move { Ok(console.serve_grpc(&client, request.map(Body::new)).await) })
+    Box::pin(async move { Ok(console.serve_grpc(&client, request).await) })
 }
 
 fn client(peer: &Peer) -> Client {

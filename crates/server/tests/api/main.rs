@@ -28,6 +28,7 @@ mod ports;
 mod quota;
 mod reflection;
 mod replaced;
+mod slow_clients;
 mod snapshots;
 mod stalled;
 mod support;

@@ -73,7 +73,7 @@ pub fn framed(message: &impl Message) -> Bytes {
 }
 
 /// Begins a call. The caller reads the response's body.
-async fn call(channel: &Channel, path: &str, message: &impl Message) -> http::Response<Body> {
+pub async fn call(channel: &Channel, path: &str, message: &impl Message) -> http::Response<Body> {
     let request = http::Request::post(path).header("content-type", "application/grpc");
     let mut channel = channel.clone();
     std::future::poll_fn(|cx| channel.poll_ready(cx)).await.unwrap();
@@ -82,7 +82,7 @@ async fn call(channel: &Channel, path: &str, message: &impl Message) -> http::Re
         .unwrap()
 }
 
-async fn message_of(response: http::Response<Body>) -> Bytes {
+pub async fn message_of(response: http::Response<Body>) -> Bytes {
     in_time(response.into_body().collect())
         .await
         .unwrap()
@@ -90,8 +90,8 @@ async fn message_of(response: http::Response<Body>) -> Bytes {
         .slice(5..)
 }
 
-const RANGE: &str = "/etcdserverpb.KV/Range";
-const TXN: &str = "/etcdserverpb.KV/Txn";
+pub const RANGE: &str = "/etcdserverpb.KV/Range";
+pub const TXN: &str = "/etcdserverpb.KV/Txn";
 
 /// Waits until the sum of the series with this prefix satisfies `wanted`.
 pub async fn metric_when(one: &One, prefix: &str, wanted: impl Fn(usize) -> bool) {
@@ -110,7 +110,7 @@ pub async fn metric_when(one: &One, prefix: &str, wanted: impl Fn(usize) -> bool
     .await;
 }
 
-async fn all_released(one: &One) {
+pub async fn all_released(one: &One) {
     for pool in ["queued", "requests", "views", "responses"] {
         metric_when(
             one,
@@ -327,66 +327,6 @@ async fn slow_downloads_outlast_deletion_compaction_and_defragmentation() {
     in_time(ok(one.maintenance().defragment(pb::DefragmentRequest {}))).await;
     assert!(pb::RangeResponse::decode(message_of(response).await).unwrap() == expected);
     while in_time(snapshot.message()).await.unwrap().is_some() {}
-}
-
-#[tokio::test]
-async fn a_client_that_stops_loses_its_connection_and_its_memory() {
-    let one = start(Duration::from_millis(300)).await;
-    // These requests and their responses are too small to count as transfers, so a slow machine cannot fail them.
-    fill(&one, 100, 3000).await;
-    let txn = transaction(vec![get_op(all()); 128]);
-    let from_start = pb::WatchCreateRequest {
-        key: "a".into(),
-        range_end: "b".into(),
-        start_revision: 1,
-        ..Default::default()
-    };
-    let watch = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(from_start)),
-    };
-    let stalls = async |count| {
-        metric_when(&one, "quorate_stalled_connections_total", |stalls| {
-            stalls >= count
-        })
-        .await;
-        all_released(&one).await;
-    };
-    let _unread = call(&narrow(one.address).await, TXN, &txn).await;
-    stalls(1).await;
-    let _unread = call(&narrow(one.address).await, "/etcdserverpb.Watch/Watch", &watch).await;
-    stalls(2).await;
-    metric_when(&one, "etcd_debugging_mvcc_watch_stream_total", |streams| {
-        streams == 0
-    })
-    .await;
-    let _unread = call(&narrow(one.address).await, "/etcdserverpb.KV/RangeStream", &all()).await;
-    stalls(3).await;
-    let snapshot = pb::SnapshotRequest {};
-    let _unread = call(
-        &narrow(one.address).await,
-        "/etcdserverpb.Maintenance/Snapshot",
-        &snapshot,
-    )
-    .await;
-    stalls(4).await;
-    let _unread = send_http(
-        one.address,
-        "POST",
-        "/v3/kv/txn",
-        str::from_utf8(&json::encode(&txn)).unwrap(),
-    )
-    .await;
-    stalls(5).await;
-
-    let mut unfinished = tokio::net::TcpStream::connect(one.address).await.unwrap();
-    let half = format!(
-        "POST /v3/kv/put HTTP/1.1\r\nhost: test\r\ncontent-length: 20000\r\n\r\n{:10000}",
-        ""
-    );
-    tokio::io::AsyncWriteExt::write_all(&mut unfinished, half.as_bytes())
-        .await
-        .unwrap();
-    stalls(6).await;
 }
 
 #[tokio::test]

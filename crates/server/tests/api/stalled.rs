@@ -150,26 +150,20 @@ async fn a_renewal_does_not_pass_the_revocation_of_its_lease_and_the_health_chec
 }
 
 #[tokio::test]
-async fn a_watcher_skips_acknowledged_writes_however_long_its_member_lags() {
+async fn a_watcher_begins_at_its_members_revision_without_waiting_for_the_leader() {
     let three = Three::start().await;
     let lagging = (0..3)
         .find(|at| !std::ptr::eq(&three.servers[*at], three.leading()))
         .unwrap();
     let mut kv = Kv::new(three.channels[(lagging + 1) % 3].clone());
     let blocked = block(&three.servers[lagging]).await;
-    ok(kv.put(put("a", "before"))).await;
+    ok(kv.put(put("a", "unapplied"))).await;
     let mut client = Watch::new(three.channels[lagging].clone());
-    let (mut watch, ()) = tokio::join!(ok(client.watch(tokio_stream::iter([watch_on("a")]))), async {
-        // This outlasts the request timeout of the watch.
-        for _ in 0..2 {
-            three.servers[lagging].node().read(|_| ()).await.unwrap_err();
-        }
-        drop(blocked);
-    });
+    let mut watch = ok(client.watch(tokio_stream::iter([watch_on("a")]))).await;
     assert!(next(&mut watch).await.created);
-    ok(kv.put(put("a", "after"))).await;
+    drop(blocked);
     assert_eq!(
         next(&mut watch).await.events[0].kv.as_ref().unwrap().value,
-        "after"
+        "unapplied"
     );
 }

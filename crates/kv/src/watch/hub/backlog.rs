@@ -30,6 +30,8 @@ impl Hub {
             watch_id: watcher.id,
             pending_from: if watcher.queued > 0 {
                 Some(watcher.queued_from)
+            } else if self.idle.watchers.contains(number) {
+                self.idle.next()
             } else {
                 (!watcher.synced).then_some(watcher.next)
             },

@@ -1,12 +1,15 @@
 //! Decides which events wait in memory, and which stay in the store as a [`Span`]. Neither waits for memory that
 //! another stream holds.
 
+use std::cell::OnceCell;
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
 use super::Hub;
 use crate::store::chain::Place;
+use crate::types::Event;
+use crate::watch::by_key::ByKey;
 use crate::watch::cursor::SharedOutline;
 use crate::watch::events::Piece;
 use crate::watch::stream::Kind;
@@ -15,11 +18,41 @@ use crate::watch::{Epoch, EventBatch, Events, HistoryPart, MIN_WINDOW, Outline, 
 /// This many spans fill a watcher's queue.
 const QUEUED_SPANS: usize = 4;
 
+/// New events or a part of history, from which the offers to all groups are made.
+pub(super) struct Source<'a> {
+    pub(super) by_key: ByKey<'a>,
+    through: i64,
+    /// The epoch for spans, and the reading of the meter from which they are offered. `None` if there are no spans.
+    spans: Option<(&'a Arc<Epoch>, usize)>,
+    outline: OnceCell<SharedOutline>,
+}
+
+impl<'a> Source<'a> {
+    pub(super) fn new(
+        events: &'a [Arc<Event>],
+        through: i64,
+        hides_reserved: bool,
+        spans: Option<(&'a Arc<Epoch>, usize)>,
+    ) -> Source<'a> {
+        Source {
+            by_key: ByKey::new(events, hides_reserved),
+            through,
+            spans,
+            outline: OnceCell::new(),
+        }
+    }
+
+    fn outline(&self) -> &SharedOutline {
+        let outline = || Arc::new(Mutex::new(Arc::new(Outline::of(self.by_key.events))));
+        self.outline.get_or_init(outline)
+    }
+}
+
 /// The next events of a group's watchers.
 #[derive(Default)]
 pub(super) struct Offer {
     /// The events in memory, if they are.
-    pub(super) pieces: Vec<Piece>,
+    pieces: Vec<Piece>,
     /// The same events in the store, if there are too many or memory is short.
     span: Option<Piece>,
 }
@@ -45,38 +78,36 @@ impl Hub {
         self.pool.map_or(usize::MAX, |pool| bytes.min(pool))
     }
 
-    /// Offers some events to a group. They are also offered as a span once the meter has reached `limit`.
-    pub(super) fn offer(
-        &self,
-        group: u64,
-        pieces: Vec<Piece>,
-        epoch: Option<&Arc<Epoch>>,
-        limit: Option<usize>,
-    ) -> Offer {
-        let span = epoch.zip(limit).and_then(|(epoch, limit)| {
-            let bytes: usize = pieces.iter().map(|piece| piece.events.bytes()).sum();
-            // The pieces themselves have been charged already.
-            if bytes <= self.max_delivery() && self.meter.bytes() < limit + 2 * bytes {
-                return None;
-            }
-            let first = pieces.first()?.events.iter().next()?;
-            let last = pieces.last()?.events.iter().next_back()?;
-            let places = (first.kv.mod_revision, first.sub)..(last.kv.mod_revision, last.sub + 1);
-            Some(self.span(group, places, epoch, None))
-        });
+    /// Offers a group its events from the revision `next` on. The pool is asked first, so that many overlapping groups
+    /// build no lists that would not be kept.
+    pub(super) fn offer(&self, source: &Source<'_>, group: u64, next: i64) -> Offer {
+        let filter = &self.groups[group].filter;
+        let bytes = source.by_key.bytes(filter);
+        if bytes == 0 {
+            return Offer::default();
+        }
+        let is_short = |(_, limit): &(_, usize)| bytes > self.max_delivery() || self.meter.bytes() >= *limit;
+        let epoch = source.spans.filter(is_short).map(|(epoch, _)| epoch);
+        if let Some(epoch) = epoch.filter(|_| bytes > MIN_WINDOW) {
+            let places = (next, 0)..(source.through + 1, 0);
+            return Offer {
+                pieces: Vec::new(),
+                span: Some(self.span(group, places, epoch, Some(source.outline()))),
+            };
+        }
+        let events = source.by_key.select(filter, next);
+        let span = epoch
+            .zip(events.first().zip(events.last()))
+            .map(|(epoch, (first, last))| {
+                let places = (first.kv.mod_revision, first.sub)..(last.kv.mod_revision, last.sub + 1);
+                self.span(group, places, epoch, Some(source.outline()))
+            });
+        let pieces = self.pieces(events, filter.fragment);
         Offer { pieces, span }
     }
 
-    /// Offers a part of history to the watchers of a group that want it from `next` on.
-    pub(super) fn offer_history(&self, part: &HistoryPart, group: u64, next: i64) -> Offer {
-        if !part.is_oversized {
-            return self.offer(
-                group,
-                self.read(&part.history, group, next),
-                Some(&part.epoch),
-                self.pool,
-            );
-        }
+    /// Offers a group the revision `next`, whose events were too many to read.
+    pub(super) fn offer_oversized(&self, part: &HistoryPart, group: u64, next: i64) -> Offer {
         let outline = self.oversized.as_ref().map(|(_, outline)| outline);
         let span = Some(self.span(group, (next, 0)..(next + 1, 0), &part.epoch, outline));
         Offer {
@@ -134,9 +165,13 @@ impl Hub {
             self.oversized = None;
             return self.fall_behind(batch.revision);
         };
-        let (is_changed, shared) = (outline.matcher(), Arc::new(Mutex::new(outline.clone())));
-        let groups = self.groups.iter().filter(|group| is_changed(&group.filter.scope));
-        let affected: Vec<u64> = groups.flat_map(|group| &group.synced).copied().collect();
+        let shared = Arc::new(Mutex::new(outline.clone()));
+        let groups = self.groups.matcher.find(&outline.bounds());
+        let affected: Vec<u64> = groups
+            .iter()
+            .flat_map(|id| &self.groups[*id].synced)
+            .copied()
+            .collect();
         let mut spans = BTreeMap::new();
         for key in affected {
             let watcher = &self.watchers[&key];
@@ -146,7 +181,7 @@ impl Hub {
                 let span = spans
                     .entry((group, next))
                     .or_insert_with(|| [self.span(group, places, epoch, Some(&shared))]);
-                self.deliver(key, span, next, batch.revision);
+                self.deliver(key, span, batch.revision);
             }
         }
     }
@@ -173,13 +208,14 @@ impl Hub {
         stream.retain(|queued| queued.watcher != key && queued.kind != Kind::Progress);
         stream.update_full(self.options.stream_bytes);
         if std::mem::take(&mut stream.progress) {
-            self.waiting.insert(id);
+            self.await_progress(id);
         }
         if let Some(watcher) = self.watchers.get_mut(&key) {
             (watcher.queued, watcher.notified) = (0, false);
             if watcher.synced {
                 self.unsync(key, revision);
             } else {
+                self.wake(key);
                 self.advance(key, revision);
             }
         }

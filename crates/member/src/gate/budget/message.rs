@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use bytes::{Bytes, BytesMut};
 
-use super::{Budget, Link, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
+use super::{Budget, Holds, Link, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
 
 /// The most bytes in one transfer.
 const PIECE: usize = 128 << 10;
@@ -40,7 +40,7 @@ impl<'a> Upload<'a> {
             link,
             received: BytesMut::new(),
             memory: None,
-            transfer: Some(link.begin()),
+            transfer: Some(link.begin(Holds::Request)),
             piece_end: PIECE,
         }
     }
@@ -69,7 +69,7 @@ impl<'a> Upload<'a> {
             self.piece_end = 0;
         }
         if received >= self.piece_end {
-            (self.transfer, self.piece_end) = (Some(self.link.begin()), received + PIECE);
+            (self.transfer, self.piece_end) = (Some(self.link.begin(Holds::Request)), received + PIECE);
         }
         Ok(())
     }
@@ -119,7 +119,7 @@ impl Payload {
     pub fn charged(bytes: Vec<u8>, budget: &Budget, link: &Arc<Link>) -> Payload {
         let sending = Sending {
             link: link.clone(),
-            transfer: Mutex::new(link.begin()),
+            transfer: Mutex::new(link.begin(Holds::Response)),
             _memory: link.attribute(budget.charge_response(bytes.capacity())),
         };
         Payload {
@@ -140,7 +140,8 @@ impl Payload {
                 return None;
             }
             if let Some(sending) = &self.sending {
-                *sending.transfer.lock().unwrap_or_else(PoisonError::into_inner) = sending.link.begin();
+                *sending.transfer.lock().unwrap_or_else(PoisonError::into_inner) =
+                    sending.link.begin(Holds::Response);
             }
             Some(Bytes::from_owner(Piece {
                 bytes: self.bytes.split_to(PIECE.min(self.bytes.len())),

@@ -18,14 +18,14 @@ use quorate::Handle;
 use quorate_kv::watch::{Charge, HistoryPart, Hub, MIN_WINDOW, StreamId, WatchRequest, WatchResponse};
 use quorate_kv::{Access, Auth, AuthError, EventBatch, Requester};
 use quorate_marks::reached;
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
-use crate::Error;
 use crate::gate::audit::Record;
-use crate::gate::auth::{Authentication, WatchOwner};
+use crate::gate::auth::{Authentication, Revoked, WatchOwner};
 use crate::gate::budget::Claim;
 use crate::store::machine::KvMachine;
+use crate::{Code, Error};
 use progress::ProgressTimers;
 use survey::{Survey, Surveyed};
 
@@ -81,8 +81,9 @@ pub(crate) enum HubRequest {
         claim: Claim,
         reply: oneshot::Sender<StreamId>,
     },
-    Create(StreamId, WatchRequest, WatchOwner, Record),
-    Cancel(StreamId, i64),
+    /// This and the next have a permit for their answer.
+    Create(StreamId, WatchRequest, WatchOwner, Record, OwnedSemaphorePermit),
+    Cancel(StreamId, i64, OwnedSemaphorePermit),
     Progress(StreamId),
     /// The stream has sent its span, or the part before this compacted revision.
     Resume(StreamId, Option<i64>),
@@ -129,6 +130,8 @@ struct OpenStream {
     address: Option<IpAddr>,
     /// The memory of its queues, on its client's account.
     claim: Claim,
+    /// A permit for each answer in the hub's queue.
+    answers: Option<OwnedSemaphorePermit>,
     out: Box<dyn Outlet>,
 }
 
@@ -146,6 +149,13 @@ fn password_of(user: Option<&String>, auth: &Auth) -> Option<Bytes> {
 }
 
 impl OpenStream {
+    /// Returns the permits of all answers but the `queued` ones.
+    fn release_answers(&mut self, queued: usize) {
+        if let Some(held) = &mut self.answers {
+            drop(held.split(held.num_permits().saturating_sub(queued)));
+        }
+    }
+
     fn check_login(&self, auth: &Auth) -> Result<(), AuthError> {
         let is_revoked =
             |login: &Login| login.is_logged_out || login.password != password_of(self.owner.as_ref(), auth);
@@ -267,9 +277,6 @@ impl HubTask {
                     self.check_owners();
                 }
             }
-            for stream in self.hub.take_overrun() {
-                self.end(stream, Some(Error::WatchOverrun));
-            }
             for stream in self.hub.take_ready() {
                 self.deliver(stream);
             }
@@ -309,6 +316,7 @@ impl HubTask {
                         login,
                         address,
                         claim,
+                        answers: None,
                         out,
                     },
                 );
@@ -318,11 +326,15 @@ impl HubTask {
                     self.close(id);
                 }
             }
-            HubRequest::Create(stream, request, owner, audit) if self.streams.contains_key(&stream) => {
-                self.create(stream, request, owner, audit)
+            HubRequest::Create(stream, request, owner, audit, answer)
+                if self.streams.contains_key(&stream) =>
+            {
+                self.create(stream, request, owner, audit);
+                self.hold_answer(stream, answer);
             }
-            HubRequest::Cancel(stream, id) if self.streams.contains_key(&stream) => {
-                self.hub.cancel(stream, id)
+            HubRequest::Cancel(stream, id, answer) if self.streams.contains_key(&stream) => {
+                self.hub.cancel(stream, id);
+                self.hold_answer(stream, answer);
             }
             HubRequest::Progress(stream) if self.streams.contains_key(&stream) => {
                 self.hub.request_progress(stream)
@@ -344,6 +356,18 @@ impl HubTask {
         }
     }
 
+    /// Keeps a request's permit until its answer, if it has one, leaves the hub's queue.
+    fn hold_answer(&mut self, stream: StreamId, answer: OwnedSemaphorePermit) {
+        let Some(open) = self.streams.get_mut(&stream) else {
+            return;
+        };
+        match &mut open.answers {
+            Some(held) => held.merge(answer),
+            None => open.answers = Some(answer),
+        }
+        open.release_answers(self.hub.queued_answers(stream));
+    }
+
     /// Creates a watcher if its owner may read the keys.
     fn create(&mut self, stream: StreamId, request: WatchRequest, owner: WatchOwner, audit: Record) {
         self.check_owners();
@@ -352,7 +376,9 @@ impl HubTask {
             true => Bytes::from_static(b"\0"),
             false => request.key.clone(),
         };
-        let open = self.streams.get_mut(&stream).expect("the stream is open");
+        let Some(open) = self.streams.get_mut(&stream) else {
+            return;
+        };
         let may = owner.and_then(|owner| {
             // The logout may have overtaken this request.
             if auth.is_enabled() && open.login.as_ref().is_some_and(|login| login.is_logged_out) {
@@ -386,9 +412,20 @@ impl HubTask {
             return;
         }
         let auth = self.auth.borrow_and_update().clone();
-        let logouts = self.logins.take_logouts();
-        for login in self.streams.values_mut().filter_map(|open| open.login.as_mut()) {
-            login.is_logged_out |= logouts.contains(&login.token);
+        let (revoked, mut doubtful) = (self.logins.take_revoked(), Vec::new());
+        for (id, open) in &mut self.streams {
+            if let Some(login) = &mut open.login {
+                login.is_logged_out |= revoked.contains(&Revoked::Token(login.token.clone()));
+                doubtful.extend(revoked.contains(&Revoked::Unknown).then_some(*id));
+            }
+        }
+        for stream in doubtful {
+            // After this code, clients log in again and resume their watches.
+            let error = Error::Refused {
+                code: Code::Unavailable,
+                message: "etcdserver: the member has installed a snapshot, and needs a new login".into(),
+            };
+            self.end(stream, Some(error));
         }
         if !auth.is_enabled() {
             return;
@@ -432,6 +469,7 @@ impl HubTask {
         if !open.out.fill(stream, &mut next) {
             return self.close(stream);
         }
+        open.release_answers(self.hub.queued_answers(stream));
         // The stream does not report when it has sent less than this.
         let unread = Some(open.out.unread_bytes()).filter(|bytes| *bytes >= MIN_WINDOW);
         let queued = if is_drained {

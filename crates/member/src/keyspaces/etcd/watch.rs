@@ -15,7 +15,7 @@ use futures_util::Stream;
 use quorate_kv::AuthError;
 use quorate_kv::watch::{Cursor, Format, MIN_WINDOW, StreamId, WatchRequest, WatchResponse};
 use quorate_marks::reached;
-use tokio::sync::{Semaphore, mpsc, oneshot, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch};
 
 use super::hub::queue::{self, queue};
 use super::hub::{HubRequest, Outlet, Signal};
@@ -121,6 +121,7 @@ impl Etcd {
             id,
             etcd: self.clone(),
             caller: caller.clone(),
+            answers: Arc::new(Semaphore::new(limits.watch_answers)),
             dropped,
         };
         quorate_env::spawn(control.clone().end_when_unserved(caller.require_leader));
@@ -233,21 +234,17 @@ pub struct WatchControl {
     id: StreamId,
     etcd: Arc<Etcd>,
     caller: Arc<Caller>,
+    /// Bounds the answers that the stream has yet to take.
+    answers: Arc<Semaphore>,
     /// Closes when the stream is dropped. Nothing is ever sent.
     dropped: watch::Receiver<()>,
 }
 
 impl WatchControl {
-    /// Creates a watcher. If this member knows a leader, a watcher without a start revision begins after every write that
-    /// was acknowledged before the call.
+    /// Creates a watcher. As in etcd, one without a start revision begins after this member's revision. This waits
+    /// while the stream has too many unread answers.
     pub async fn create(&self, request: WatchRequest) {
-        self.create_in_batch(request, &mut false).await;
-    }
-
-    /// Like [`create`](WatchControl::create), for requests that have all arrived before the first call. They share
-    /// `has_caught_up`, which begins as false.
-    #[doc(hidden)]
-    pub async fn create_in_batch(&self, request: WatchRequest, has_caught_up: &mut bool) {
+        let answer = self.room_for_answer().await;
         let audit = self
             .etcd
             .audit(Protocol::Etcd.read("Watch"), &self.caller, |line| {
@@ -256,20 +253,20 @@ impl WatchControl {
                     line.value("at_revision", request.start_revision);
                 }
             });
-        if request.start_revision == 0 && !*has_caught_up {
+        if request.start_revision == 0 && self.etcd.state.may_lag.load(SeqCst) {
             // Boxed, because the task of an idle stream would keep the space.
             Box::pin(start::wait(&self.etcd.gate)).await;
-            *has_caught_up = true;
         }
         let owner = self.etcd.gate.watch_owner(&self.caller.credentials).await;
-        self.send(HubRequest::Create(self.id, request, owner, audit))
+        self.send(HubRequest::Create(self.id, request, owner, audit, answer))
             .await;
     }
 
-    /// Cancels a watcher.
+    /// Cancels a watcher. This waits like [`create`](WatchControl::create).
     pub async fn cancel(&self, watch_id: i64) {
+        let answer = self.room_for_answer().await;
         self.renew_token().await;
-        self.send(HubRequest::Cancel(self.id, watch_id)).await;
+        self.send(HubRequest::Cancel(self.id, watch_id, answer)).await;
     }
 
     /// Asks for a response with the revision that all watchers of the stream have reached.
@@ -286,6 +283,12 @@ impl WatchControl {
     /// Completes when the [`WatchStream`] has been dropped.
     pub async fn dropped(&self) {
         let _ = self.dropped.clone().changed().await;
+    }
+
+    /// The hub returns all permits when it ends the stream.
+    async fn room_for_answer(&self) -> OwnedSemaphorePermit {
+        let permit = self.answers.clone().acquire_owned().await;
+        permit.expect("it is never closed")
     }
 
     /// Every request counts as a use of the caller's token, so that it does not expire while the stream is busy.

@@ -13,6 +13,7 @@ use super::client::{Client, MAX_VALUE, base64, op, set};
 use super::{options, start, start_with, until_blocked};
 use crate::malformed::send_with_bad_trailer;
 use crate::memory::{NEVER, metric_when};
+use crate::slow_clients::stall_until_one_is_ended;
 use crate::support::{One, get, in_time, ok};
 use crate::zookeeper::limits::all_released;
 
@@ -263,15 +264,17 @@ async fn large_requests_queue_for_memory_and_a_list_that_cannot_fit_is_refused()
 }
 
 #[tokio::test]
-async fn a_client_that_stalls_in_its_request_is_disconnected() {
+async fn a_client_that_stalls_in_its_request_is_disconnected_when_its_memory_is_needed() {
     let (one, consul) = start_small(Duration::from_millis(200)).await;
-    let head =
-        format!("PUT /v1/kv/a HTTP/1.1\r\nhost: a\r\ncontent-length: {MAX_VALUE}\r\n\r\nthe beginning");
-    assert!(
-        !rest(send_raw(&consul, head.as_bytes()).await)
-            .await
-            .starts_with("HTTP/1.1 200")
-    );
+    let writer = || {
+        let consul = consul.clone();
+        let head = format!(
+            "PUT /v1/kv/a HTTP/1.1\r\nhost: a\r\ncontent-length: {MAX_VALUE}\r\n\r\n{:10000}",
+            ""
+        );
+        async move { send_raw(&consul, head.as_bytes()).await }
+    };
+    drop(stall_until_one_is_ended(&one, writer).await);
     all_released(&one).await;
     assert_eq!(revision(&one).await, 1);
 }

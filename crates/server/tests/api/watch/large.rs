@@ -260,3 +260,47 @@ async fn another_http_server_gets_a_line_of_up_to_256_kib_as_one_frame() {
     replica.node().shutdown().await;
     running.join().await.unwrap();
 }
+
+/// These are the sizes at which a revision is charged, batched, cut, encoded on another thread or left in the store.
+#[tokio::test]
+async fn revisions_on_both_sides_of_each_threshold_arrive_whole() {
+    let one = One::start().await;
+    let json = |start: i64| {
+        format!(
+            r#"{{"create_request":{{"key":"YQ==","range_end":"Yg==","prev_kv":true,"filters":["NOPUT"],"start_revision":{start}}}}}"#
+        )
+    };
+    let open = async |start_revision| {
+        let mut text = Chunks::open(&one, "/v3/watch", &json(start_revision)).await;
+        assert!(text.response().await.created);
+        let filters = vec![pb::watch_create_request::FilterType::Noput.into()];
+        (
+            text,
+            watcher(
+                &one,
+                pb::WatchCreateRequest {
+                    start_revision,
+                    filters,
+                    ..on_all()
+                },
+            )
+            .await,
+        )
+    };
+    let mut live = open(0).await;
+    for kib in [1, 4, 16, 32, 256, 1024, 2048, 4096] {
+        for percent in [70, 130] {
+            let length = (kib << 10) * percent / 100 / 4;
+            fill(&one, 4, length).await;
+            let mut resumed = open(delete_all(&one).await).await;
+            for (text, binary) in [&mut live, &mut resumed] {
+                let events = next(&mut binary.responses).await.events;
+                let lengths = events
+                    .iter()
+                    .map(|event| event.prev_kv.as_ref().unwrap().value.len());
+                assert_eq!(Vec::from_iter(lengths), [length + 5; 4]);
+                assert!(text.response().await.events == events, "{kib} KiB");
+            }
+        }
+    }
+}

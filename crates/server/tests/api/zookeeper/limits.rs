@@ -10,6 +10,7 @@ use tokio::io::AsyncWriteExt;
 use super::client::*;
 use super::{disconnects, eventually, metric_becomes, options, start_one};
 use crate::memory::NEVER;
+use crate::slow_clients::stall_until_one_is_ended;
 use crate::support::{One, http};
 
 /// Nearly all that a request can carry.
@@ -147,31 +148,24 @@ async fn a_client_that_never_reads_holds_little_memory() {
 }
 
 #[tokio::test]
-async fn clients_that_stall_in_a_request_or_response_are_disconnected() {
-    let (one, address) = start_small(Duration::from_secs(2)).await;
-    // On a slow machine, this client can stall too.
-    eventually(async || {
+async fn clients_that_stall_in_a_request_or_response_are_disconnected_when_their_memory_is_needed() {
+    let (one, address) = start_small(Duration::from_millis(200)).await;
+    let mut client = Client::connect(address).await;
+    client.ok(create("/large", vec![7; LARGE], PERSISTENT)).await;
+    let writer = || async move {
         let mut client = Client::connect(address).await;
+        let head = Record::default().int(LARGE as i32).int(1);
+        client.stream.write_all(&head.0).await.unwrap();
         client
-            .try_send([create("/large", vec![7; LARGE], PERSISTENT)])
-            .await
-            .is_ok()
-            && client.receive().await.is_some()
-    })
-    .await;
-    let mut stalled = join_all((0..24).map(|_| Client::connect(address))).await;
-    let (writers, readers) = stalled.split_at_mut(2);
-    for client in writers {
-        client
-            .stream
-            .write_all(&Record::default().int(LARGE as i32).int(1).0)
-            .await
-            .unwrap();
-    }
-    for client in readers {
+    };
+    drop(stall_until_one_is_ended(&one, writer).await);
+    all_released(&one).await;
+    let reader = || async move {
+        let mut client = Client::connect(address).await;
         client.send(vec![get_data("/large", false); 50]).await;
-    }
-    metric_becomes(&one.server, "connections", 0).await;
+        client
+    };
+    drop(stall_until_one_is_ended(&one, reader).await);
     all_released(&one).await;
 }
 

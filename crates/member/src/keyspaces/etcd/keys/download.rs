@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::Stream;
+use futures_util::future::OptionFuture;
 use quorate_kv::{
     Access, KeyValue, ListError, Operation, Part, RangeRequest, ReadLimits, ResponseOp, StreamedResponse,
     TxnRequest,
@@ -25,7 +26,7 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 
 use crate::gate::Gate;
-use crate::gate::budget::{Budget, Lane, MemoryError, Reservation};
+use crate::gate::budget::{Budget, Lane, MemoryError, PinnedTables, Reservation};
 use crate::gate::list_threads::ListThreads;
 use crate::gate::permit::Rows;
 use crate::gate::results::Written;
@@ -99,6 +100,7 @@ pub struct Download {
 pub struct Chunks {
     receiver: mpsc::Receiver<Result<Bytes, Error>>,
     length: Option<usize>,
+    is_of_write: bool,
     _cancel: CancelOnDrop,
 }
 
@@ -106,6 +108,11 @@ impl Chunks {
     /// The total length, if it is known.
     pub fn length(&self) -> Option<usize> {
         self.length
+    }
+
+    /// Whether the request has changed the store, and so must not be repeated if its response is incomplete.
+    pub fn is_of_write(&self) -> bool {
+        self.is_of_write
     }
 }
 
@@ -192,6 +199,7 @@ impl Download {
                         return Ok(Chunks {
                             receiver,
                             length,
+                            is_of_write: matches!(self.source, Source::Written(_)),
                             _cancel: cancel,
                         });
                     }
@@ -236,7 +244,16 @@ impl Download {
             let response = budget.responses.reserve(Lane::Large, self.etcd.stream_bytes());
             (response.await, view)
         };
-        self.etcd.member.unless_stopping(admission).await
+        // Only a write keeps its view while it waits.
+        let outgrown = match &self.source {
+            Source::Written(Some(written)) => Some(self.etcd.gate.view_outgrown(written.response.view())),
+            _ => None,
+        };
+        tokio::select! {
+            biased;
+            admitted = self.etcd.member.unless_stopping(admission) => admitted,
+            Some(_) = OptionFuture::from(outgrown) => Err(budget.refuse(MemoryError::Applied).into()),
+        }
     }
 
     async fn begin(&self, admission: Option<Admission>, cancel: &CancelOnDrop) -> Result<Reading, Error> {
@@ -299,7 +316,7 @@ impl Download {
         Ok(Reading {
             open: Some(open),
             response: None,
-            pins: Vec::new(),
+            pins: None,
             view_room,
             parts: VecDeque::new(),
             buffered: 0,
@@ -369,11 +386,24 @@ async fn step<S: Send + 'static, R: Send + 'static>(
 async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, gate: Gate) {
     let sender = job.sender.clone();
     let error = loop {
-        if sender.reserve_many(QUEUED_CHUNKS / 2).await.is_err() {
-            reached!("member.download.abandoned");
-            return;
+        let outgrown = job
+            .reading
+            .response
+            .as_ref()
+            .map(|rest| gate.view_outgrown(rest.view()));
+        tokio::select! {
+            biased;
+            Some(error) = OptionFuture::from(outgrown) => {
+                drop(job);
+                break error;
+            }
+            room = sender.reserve_many(QUEUED_CHUNKS / 2) => if room.is_err() {
+                reached!("member.download.abandoned");
+                return;
+            },
         }
         if gate.lifecycle() == Lifecycle::Repairing {
+            drop(job);
             // Not `Joining`, after which clients repeat a request: this may be the response of a transaction.
             break Error::Refused {
                 code: crate::Code::Unavailable,
@@ -389,7 +419,10 @@ async fn send<E: Encoder>(mut job: Box<Job<E>>, refusal: Refusal, gate: Gate) {
         match progress {
             Ok(Progress::Done) => return,
             Ok(_) => {}
-            Err(error) => break list_error(&job.reading.budget, refusal, error),
+            Err(error) => {
+                drop(job);
+                break list_error(&gate.budget, refusal, error);
+            }
         }
     };
     // This fails only if the client is gone.
@@ -401,7 +434,7 @@ struct Reading {
     open: Option<Open>,
     /// `None` before it is opened, and after its last part has been read.
     response: Option<StreamedResponse>,
-    pins: Vec<Arc<Reservation>>,
+    pins: Option<PinnedTables>,
     /// Stands in for `pins` until the view's size is known.
     view_room: Option<Reservation>,
     /// Parts that are read and not yet encoded, and their memory.
@@ -420,7 +453,7 @@ impl Reading {
     fn open(&mut self) -> Result<(), ListError> {
         if let Some(open) = self.open.take() {
             let response = open(&self.cancelled)?;
-            self.pins = self.budget.pin(response.view());
+            self.pins = Some(self.budget.pin(response.view()));
             (self.response, self.view_room) = (Some(response), None);
         }
         Ok(())
@@ -465,7 +498,7 @@ impl Reading {
         self.buffered += bytes;
         self.parts.extend(part);
         if response.is_done() {
-            self.pins.clear();
+            self.pins = None;
         } else {
             self.response = Some(response);
         }
@@ -534,7 +567,7 @@ impl Drop for Reading {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let reservation = self.take_reservation();
-            let pins = std::mem::take(&mut self.pins);
+            let pins = self.pins.take();
             quorate_env::spawn_blocking_on(move || drop((pins, rest, reservation)), &runtime);
         }
     }

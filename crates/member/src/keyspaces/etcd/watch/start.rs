@@ -1,5 +1,5 @@
-//! Lets a watcher without a start revision begin after every acknowledged write. The member must reach that revision
-//! itself: otherwise a serializable read after the watcher's creation could lack changes that the watcher skips.
+//! Delays a watcher without a start revision on a member that [receives its entries in batches](crate::keyspaces::lag).
+//! Otherwise it would regularly get events from before its creation, which is rare in etcd.
 
 use std::time::Duration;
 
