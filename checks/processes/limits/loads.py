@@ -7,7 +7,7 @@ from functools import partial
 from itertools import chain
 
 from checks.support.harness import ROOT, b64
-from checks.processes.limits import scripts
+from checks.processes.limits import scripts, streams
 from checks.processes.limits.heavy import Behavior, Clients
 from checks.processes.limits.requests import LEASE, VALUE, admin, consul_txn, etcd, gateway, is_for_etcd, keys
 from checks.processes.limits.scripts import LONG_KEY, LONG_KEYS
@@ -183,6 +183,20 @@ def large_revisions() -> Iterator[Scripted]:
     yield Scripted("JSON watchers catch up", partial(scripts.catch_up, 1000), lambda: keys(b"old/%08d", 1000, 1000))
 
 
+def one_slow_client() -> Iterator[Scripted]:
+    old = partial(keys, b"old/%08d")
+    yield Scripted("streams: slow readers under a quota", streams.write_beside_slow_readers, partial(old, 3500, 2000), [f"--quota-backend-bytes={streams.QUOTA}"])
+    yield Scripted("streams: cancels beside a progress request", partial(streams.cancel_beside_progress_request, 20_000))
+    yield Scripted("streams: overlapping ranges", partial(streams.delete_under_overlapping_ranges, 5000), partial(old, 9000, 1))
+    yield Scripted("streams: keys with a long prefix", partial(streams.delete_watched_deep_keys, 20_000), partial(keys, streams.DEEP_KEY, 20_000, 1))
+    yield Scripted("streams: 20,000 watchers resume", partial(streams.resume_watchers, 20_000), partial(old, 20_000, 500))
+    yield Scripted("streams: watchers created one by one", partial(streams.create_one_by_one, 3000))
+    yield Scripted("streams: paused on a shared connection", streams.pause_streams_of_one_connection, partial(old, 10_000, 2000), is_for_etcd=False)
+    children = znodes([b"/list", *(b"/list/%08d" % n for n in range(12_000))])
+    listing = partial(streams.list_children_beside_slow_list, 12_000)
+    yield Scripted("streams: ZooKeeper beside a slow list", listing, lambda: chain([children], old(15_000, 2000)), is_for_etcd=False)
+
+
 def large_commands() -> Iterator[Scripted]:
     """Small requests that touch more keys than fit in memory."""
     yield Scripted("end of a session with 180,000 nodes", partial(scripts.end_zookeeper_session, 180_000), is_for_etcd=False)
@@ -212,4 +226,5 @@ def all_loads() -> Iterator[Load]:
     yield Repeated("wrong passwords", logins, 1, is_upload=True, setup=lambda: [*root, gateway("auth/enable")], password="secret")
     yield from crowds()
     yield from large_revisions()
+    yield from one_slow_client()
     yield from large_commands()

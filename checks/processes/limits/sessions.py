@@ -78,9 +78,13 @@ class GrpcSession(Session):
         self.writer.write(wire.grpc_headers(self.stream, f"/{method}", self.token) + body)
         return await self.next_message()
 
+    def on_frame(self, kind: int, stream: int, payload: bytes) -> None:
+        """Sees every frame that arrives."""
+
     async def next_message(self) -> bytes:
         while len(self.buffer) < (end := 5 + int.from_bytes(self.buffer[1:5], "big")):
             kind, flags, stream, payload = await wire.next_frame(self.reader)
+            self.on_frame(kind, stream, payload)
             if kind in (wire.SETTINGS, wire.PING) and not flags & wire.ACK:
                 self.writer.write(frame(kind, wire.ACK, 0, payload if kind == wire.PING else b""))
             elif stream == self.stream and kind == wire.DATA:

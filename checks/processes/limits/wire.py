@@ -13,6 +13,7 @@ Reader = asyncio.StreamReader
 Writer = asyncio.StreamWriter
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE = 0, 1, 3, 4, 6, 7, 8
 END_STREAM, END_HEADERS, ACK, INITIAL_WINDOW_SIZE = 1, 4, 1, 4
+REFUSED_STREAM = 7
 LARGE_WINDOW = 1 << 30
 
 
@@ -99,6 +100,10 @@ def preface(window: int = LARGE_WINDOW) -> bytes:
     return b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + settings + frame(WINDOW_UPDATE, 0, 0, struct.pack(">I", LARGE_WINDOW))
 
 
+def initial_window(settings: bytes) -> int:
+    return int(dict(struct.iter_unpack(">HI", settings)).get(INITIAL_WINDOW_SIZE, 65535))
+
+
 def grpc_headers(stream: int, path: str, token: str = "") -> bytes:
     def literal(text: str) -> bytes:
         return (bytes([len(text)]) if len(text) < 127 else b"\x7f" + varint(len(text) - 127)) + text.encode()
@@ -129,7 +134,7 @@ class Grpc:
             if kind == WINDOW_UPDATE:
                 windows[stream] += int.from_bytes(payload, "big")
             elif kind == SETTINGS and not flags & ACK:
-                windows[1] += dict(struct.iter_unpack(">HI", payload)).get(INITIAL_WINDOW_SIZE, 65535) - 65535
+                windows[1] += initial_window(payload) - 65535
                 writer.write(frame(SETTINGS, ACK, 0, b""))
             elif kind in (RST_STREAM, GOAWAY):
                 raise ConnectionResetError("the request was refused")
