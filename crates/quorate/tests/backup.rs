@@ -4,13 +4,14 @@ use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::net::TcpListener;
 use std::path::Path;
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate::typed::{self, TypedSession, TypedState};
 use quorate::{
-    Builder, Config, Index, LogId, NodeId, Session, SessionCommand, SessionError, SessionId, SnapshotReader,
-    StartError, StateMachine, backup, start,
+    Builder, Config, GroupId, Index, LogId, NodeId, ReplicaSet, Session, SessionCommand, SessionError,
+    SessionId, SnapshotReader, StartError, StateMachine, backup, start,
 };
 use serde::{Deserialize, Serialize};
 
@@ -302,4 +303,54 @@ fn a_restore_waits_as_long_as_a_background_flush_makes_progress() {
     )
     .unwrap();
     assert!(Builder::resume(dir.path()).unwrap().is_some());
+}
+
+#[tokio::test]
+async fn the_restore_of_a_group_waits_for_a_background_flush() {
+    let (dir, host, group) = (TempDir::new(), NodeId(1), GroupId(1));
+    // The restore loads the snapshot into one machine, and the replica opens another on the same storage.
+    let storage = Arc::new(Mutex::new(Background::default()));
+    let open = move |_, _| Ok(Reopened(storage.clone()));
+    let builder = Builder::new(host, CLUSTER, dir.path()).member(host, "127.0.0.1:0");
+    let (groups, running) = within(builder.start_groups(open)).await.unwrap();
+    let at = LogId::new(1, 1);
+    let snapshot = backup::unverified_snapshot(at, io::empty()).unwrap();
+    within(groups.restore(group, ReplicaSet::new([host]), at, snapshot))
+        .await
+        .unwrap();
+    let replica = within(groups.wait_for(group)).await.unwrap();
+    assert!(within(replica.read(|machine| machine.durable())).await.unwrap() > Index(1_000_000_000));
+    within(groups.shutdown()).await;
+    within(running).await.unwrap();
+}
+
+/// A [`Background`] whose storage outlives the machine.
+struct Reopened(Arc<Mutex<Background>>);
+
+impl StateMachine for Reopened {
+    type Output = ();
+
+    fn apply(&mut self, at: LogId, command: &Bytes) {
+        self.0.lock().unwrap().apply(at, command);
+    }
+
+    fn skip(&mut self, at: LogId) {
+        self.0.lock().unwrap().skip(at);
+    }
+
+    fn applied(&self) -> LogId {
+        self.0.lock().unwrap().applied()
+    }
+
+    fn durable(&self) -> Index {
+        self.0.lock().unwrap().durable()
+    }
+
+    fn snapshot(&self) -> io::Result<Box<dyn SnapshotReader>> {
+        self.0.lock().unwrap().snapshot()
+    }
+
+    fn restore(&mut self, at: LogId, source: &mut dyn Read) -> io::Result<()> {
+        self.0.lock().unwrap().restore(at, source)
+    }
 }
