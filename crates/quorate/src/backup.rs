@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use quorate_base::{Backoff, Disk, LogId, SnapshotReader, StateMachine};
+use quorate_node::entry::{Content, Entry};
 use thiserror::Error;
 
 use crate::config::Config;
@@ -223,9 +224,7 @@ pub fn restore<S: StateMachine>(
 /// Moves a restored or recovered machine past the indexes that its original may have used, and returns its new position.
 pub(crate) fn skip_lost_indexes(machine: &mut impl StateMachine) -> io::Result<LogId> {
     let last = machine.applied();
-    let index = last.index.0.checked_add(SKIPPED_INDEXES);
-    let index = index.ok_or_else(|| invalid(format!("{last} is not the position of an entry")))?;
-    let raised = LogId::new(last.term.0, index);
+    let raised = after_lost_indexes(last)?;
     machine.skip(raised);
     machine_failure::end_batch(machine)?;
     if machine.applied() != raised {
@@ -234,6 +233,35 @@ pub(crate) fn skip_lost_indexes(machine: &mut impl StateMachine) -> io::Result<L
         )));
     }
     Ok(raised)
+}
+
+/// The position to which [`skip_lost_indexes`] moves a machine from `last`.
+pub(crate) fn after_lost_indexes(last: LogId) -> io::Result<LogId> {
+    let index = last.index.0.checked_add(SKIPPED_INDEXES);
+    let index = index.ok_or_else(|| invalid(format!("{last} is not the position of an entry")))?;
+    Ok(LogId::new(last.term.0, index))
+}
+
+/// Applies entries as the log stores them. Takes the feature level before them, and returns the one after them.
+pub(crate) fn replay_entries(
+    machine: &mut impl StateMachine,
+    bodies: &[Bytes],
+    mut level: u32,
+) -> io::Result<u32> {
+    for body in bodies {
+        let Entry { at, content } = Entry::decode(body).map_err(io::Error::other)?;
+        let command = match content {
+            Content::Command { command, .. } => Some(command),
+            Content::Config(config) if config.level != level => {
+                level = config.level;
+                machine.level(level);
+                None
+            }
+            Content::Config(_) | Content::Noop => None,
+        };
+        replay(machine, at, command.as_ref())?;
+    }
+    Ok(level)
 }
 
 pub(crate) fn replay(machine: &mut impl StateMachine, at: LogId, command: Option<&Bytes>) -> io::Result<()> {

@@ -27,6 +27,7 @@ pub(crate) mod recovery;
 mod replica;
 pub(crate) mod router;
 pub(crate) mod routing;
+mod skip;
 mod slots;
 pub(crate) mod start;
 mod supervisor;

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, Read};
+use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Mutex};
 
 use quorate_base::{DamageKind, GroupId, Index, LogId, NodeId, StateMachine, Term};
@@ -22,6 +23,7 @@ use super::inspect::{Reports, has_quorum, is_intact, is_unseen, log_order, stran
 use super::moves::Outages;
 use super::replica::Host;
 use super::router::lock;
+use super::skip::{self, SKIP_LEVEL};
 use crate::backup::seal::Unsealer;
 use crate::backup::skip_lost_indexes;
 use crate::data_dir::flush::{Flush, flush};
@@ -146,11 +148,15 @@ impl<S: StateMachine> Groups<S> {
     /// It also continues a group with [no intact voter](crate::GroupCause::NoIntactVoter). A replica whose state is corrupt
     /// counts as a survivor if its log still has every entry.
     ///
+    /// From feature level 8, the survivor applies its whole log, skips indexes as after
+    /// [`backup::restore`](crate::backup::restore), and saves its state. The group serves nothing until that has succeeded.
+    ///
     /// Make sure that the lost hosts are not running: cut off from the catalog, they would continue their own history.
     ///
     /// # Errors
     /// [`GroupError::HasQuorum`] if a majority is running, also after an earlier call. [`GroupError::NoReplica`] if there is
-    /// no survivor. [`GroupError::Unfinished`] if the recovery has been decided, but a replica cannot be added.
+    /// no survivor. [`GroupError::Unfinished`] if the recovery has been decided, but the survivor cannot save its
+    /// state or a replica cannot be added.
     pub async fn recover(&self, group: GroupId, hosts: ReplicaSet) -> Result<RecoveredGroup, GroupError> {
         let (version, placement, reports) = self.check_loss(group, &hosts).await?;
         let placement = placement?;
@@ -347,20 +353,23 @@ impl<S: StateMachine> Host<S> {
         recovery: Recovery,
     ) -> Result<Box<Boot>, Fatal> {
         let log = or_stopping(self.log.load(group).await).await.survey();
-        let records = recovery.continue_log(&log.map_err(|error| Fatal::Node(error.to_string()))?);
+        let mut records = recovery.continue_log(&log.map_err(|error| Fatal::Node(error.to_string()))?);
+        if self.level.load(Acquire) >= SKIP_LEVEL {
+            skip::require(&mut records);
+        }
         Ok(self
             .change_log(group, vec![GroupOp::Write { group, records }])
             .await)
     }
 
-    async fn change_log(&self, group: GroupId, ops: Vec<GroupOp>) -> Box<Boot> {
+    pub(super) async fn change_log(&self, group: GroupId, ops: Vec<GroupOp>) -> Box<Boot> {
         or_stopping(self.log.change(ops).await.then_some(())).await;
         or_stopping(self.log.load(group).await).await
     }
 }
 
 /// Without a result the host is stopping, which ends the caller's task.
-async fn or_stopping<T>(result: Option<T>) -> T {
+pub(super) async fn or_stopping<T>(result: Option<T>) -> T {
     match result {
         Some(result) => result,
         None => std::future::pending().await,

@@ -20,6 +20,7 @@ use super::events::GroupEvent;
 use super::files::{Files, ReplicaDisk};
 use super::recovery::Restores;
 use super::router::{Route, Router};
+use super::skip::{self, Source};
 use super::slots::{FailedState, Slot, Slots};
 use crate::builder::Tuning;
 use crate::config::Config;
@@ -93,6 +94,13 @@ struct Opened<S> {
     states: StateDisk,
 }
 
+/// A state machine that has not been checked against its log yet.
+pub(super) struct OpenState<S> {
+    pub machine: Box<S>,
+    pub is_disputed: bool,
+    pub states: StateDisk,
+}
+
 /// What remains of a replica after its driver has ended.
 struct Remains {
     log: GroupLog,
@@ -110,10 +118,23 @@ impl Remains {
 }
 
 /// Why a replica cannot be opened.
-struct OpenError {
+pub(super) struct OpenError {
     fatal: Fatal,
     /// Without this, its data may be intact.
     damage: Option<Damage>,
+}
+
+impl OpenError {
+    fn record(self, state: &mut FailedState) -> Fatal {
+        state.damage = self.damage.map(|damage| damage.kind());
+        self.fatal
+    }
+}
+
+impl From<Fatal> for OpenError {
+    fn from(fatal: Fatal) -> OpenError {
+        OpenError { fatal, damage: None }
+    }
 }
 
 impl From<BootError> for OpenError {
@@ -219,16 +240,34 @@ impl<S: StateMachine> Host<S> {
             stored = Some(Box::pin(self.install(restored, &label, disk.clone())).await?);
         }
         loop {
+            if let Some(end) = stored.as_deref().and_then(skip::due).map(Box::new)
+                && let Some(boot) = stored.take()
+            {
+                let log = self
+                    .log
+                    .group(group, Arc::new(drop), lane.clone(), Staging::new(disk.clone()));
+                let source = Source {
+                    host: self,
+                    group,
+                    disk,
+                    lane,
+                    log: log.source(),
+                };
+                // A deletion must cancel the reads that are still queued.
+                *remains = Some(Remains {
+                    log,
+                    machine_gone: None,
+                });
+                let skipped = Box::pin(source.skip(label.clone(), (boot, *end), nonce, starting)).await;
+                stored = Some(skipped.map_err(|error| error.record(state))?);
+            }
             let new_label = stored.is_none().then(|| label.encode());
             let (host, own_disk, own_label) = (self.clone(), disk.clone(), label.clone());
             let open = move || host.open(group, &own_label, stored.unwrap_or_default(), nonce, own_disk);
             let Some(opened) = lane.run(|| catch_panic(|| Ok(open()))).await else {
                 return Ok(());
             };
-            let opened = opened?.map_err(|error| {
-                state.damage = error.damage.map(|damage| damage.kind());
-                error.fatal
-            })?;
+            let opened = opened?.map_err(|error| error.record(state))?;
             let (driver, first, shared) = self.assemble(group, opened, (disk, lane), remains);
             let remains = remains.as_mut().expect("it is assembled");
             if let Some(label) = new_label {
@@ -277,13 +316,39 @@ impl<S: StateMachine> Host<S> {
         disk: Arc<ReplicaDisk>,
     ) -> Result<Box<Opened<S>>, OpenError> {
         let _runtime = self.runtime.enter();
+        let OpenState {
+            machine,
+            is_disputed,
+            states,
+        } = self.open_state(group, label, &mut boot, nonce, &disk)?;
+        let mut defaults = Hosted::node_config(label.id(), nonce, nonce);
+        defaults.lag_bytes = self.tuning.log_budget / BACKLOG_FRACTION;
+        let config = node_config(&self.config, self.tuning, defaults);
+        let (node, first) = boot.finish(config, label.initial(), machine.applied(), machine.durable())?;
+        Ok(Box::new(Opened {
+            node,
+            machine: *machine,
+            first,
+            is_disputed,
+            states,
+        }))
+    }
+
+    pub(super) fn open_state(
+        &self,
+        group: GroupId,
+        label: &Label,
+        boot: &mut Boot,
+        nonce: u64,
+        disk: &Arc<ReplicaDisk>,
+    ) -> Result<OpenState<S>, OpenError> {
         let states = disk.state_disk();
         states.recover();
         // An only voter, such as the source of a recovery, has no peer to rebuild its state from.
         let can_replay = self.tuning.repair_limit.count > 0
             && !boot.has_other_voter(label.id())
             && boot.base() == Index::ZERO;
-        let mut machine = match self.open_machine(group, label, &mut boot, &disk, &states) {
+        let mut machine = match self.open_machine(group, label, boot, disk, &states) {
             Err(OpenError {
                 damage: Some(damage), ..
             }) if can_replay && damage.kind() != DamageKind::Diverged => {
@@ -294,29 +359,23 @@ impl<S: StateMachine> Host<S> {
                     damage: None,
                 })?;
                 self.metrics.repairs_started.add(1);
-                let machine = self.open_machine(group, label, &mut boot, &disk, &states)?;
+                let machine = self.open_machine(group, label, boot, disk, &states)?;
                 self.metrics.repairs_completed.add(1);
                 machine
             }
             opened => opened?,
         };
-        let is_disputed = dispute::resume(&*disk, &mut machine).map_err(|error| OpenError {
+        let is_disputed = dispute::resume(&**disk, &mut machine).map_err(|error| OpenError {
             fatal: Fatal::Machine(format!("cannot keep its disputed state: {error}")),
             damage: None,
         })?;
         // Setting a state aside ends its dispute.
         states.note(Disposal::of(is_disputed, false));
-        let mut defaults = Hosted::node_config(label.id(), nonce, nonce);
-        defaults.lag_bytes = self.tuning.log_budget / BACKLOG_FRACTION;
-        let config = node_config(&self.config, self.tuning, defaults);
-        let (node, first) = boot.finish(config, label.initial(), machine.applied(), machine.durable())?;
-        Ok(Box::new(Opened {
-            node,
-            machine,
-            first,
+        Ok(OpenState {
+            machine: Box::new(machine),
             is_disputed,
             states,
-        }))
+        })
     }
 
     /// Also tells `boot` whether the machine needs a repair.

@@ -17,6 +17,8 @@ use crate::group::handle::Handle;
 pub(super) enum Slot<S: StateMachine> {
     /// It is being opened or deleted.
     Idle,
+    /// It is the source of a recovery, and waits for disk space to save its state.
+    OutOfSpace,
     /// It runs, but does not have the group's state yet.
     Joining(Handle<S>),
     Running(Handle<S>),
@@ -62,7 +64,7 @@ impl<S: StateMachine> Slots<S> {
     /// The running replica, or why it has failed. `None` otherwise.
     pub(super) fn get(&self, group: GroupId) -> Option<Result<Handle<S>, Arc<Fatal>>> {
         match self.lock().slots.get(&group)? {
-            Slot::Idle | Slot::Joining(_) | Slot::Stopped => None,
+            Slot::Idle | Slot::OutOfSpace | Slot::Joining(_) | Slot::Stopped => None,
             Slot::Running(handle) => Some(Ok(handle.clone())),
             Slot::Failed(fatal, _) => Some(Err(fatal.clone())),
         }
@@ -79,6 +81,7 @@ impl<S: StateMachine> Slots<S> {
             Slot::Joining(handle) => Ok((handle.clone(), true)),
             Slot::Running(handle) => Ok((handle.clone(), false)),
             Slot::Idle => Err(ReplicaState::Opening),
+            Slot::OutOfSpace => Err(ReplicaState::OutOfSpace),
             Slot::Stopped => Err(ReplicaState::Stopped),
             Slot::Failed(fatal, _) => Err(ReplicaState::Failed(fatal.to_string())),
         }

@@ -10,13 +10,12 @@ use std::time::Duration;
 
 use quorate_base::{Disk, LogId, StateMachine};
 use quorate_env::fs;
-use quorate_node::entry::{Content, Entry};
 use quorate_node::stored::{LogStart, Origin, state_record};
 use quorate_node::{Survey, staging};
 use quorate_raft::{HardState, SnapMeta};
 use quorate_wal::Wal;
 
-use crate::backup::{flush, replay, skip_lost_indexes};
+use crate::backup::{flush, replay_entries, skip_lost_indexes};
 use crate::data_dir::replace::StateDisk;
 use crate::error::StartError;
 use crate::machine_failure;
@@ -124,19 +123,7 @@ pub(super) fn replay_log(
     machine.level(level);
     while machine.applied().index < last.index {
         let bodies = wal.read(machine.applied().index.next(), last.index, READ_BYTES);
-        for body in bodies.map_err(io::Error::other)? {
-            let Entry { at, content } = Entry::decode(&body).map_err(io::Error::other)?;
-            let command = match content {
-                Content::Command { command, .. } => Some(command),
-                Content::Config(config) if config.level != level => {
-                    level = config.level;
-                    machine.level(level);
-                    None
-                }
-                Content::Config(_) | Content::Noop => None,
-            };
-            replay(machine, at, command.as_ref())?;
-        }
+        level = replay_entries(machine, &bodies.map_err(io::Error::other)?, level)?;
     }
     Ok(level)
 }

@@ -14,6 +14,7 @@ mod moves;
 mod overload;
 mod recovery;
 mod released;
+mod skipped_indexes;
 mod sleep;
 mod support;
 mod typed;

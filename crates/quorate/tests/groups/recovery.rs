@@ -10,7 +10,7 @@ use super::moves::{add_host, assert_placed};
 use super::support::*;
 
 /// A host notices a crash only after a moment.
-fn is_early(error: &GroupError) -> bool {
+pub(super) fn is_early(error: &GroupError) -> bool {
     matches!(
         error,
         GroupError::HasQuorum(_) | GroupError::Undecided { .. } | GroupError::Unavailable(_)

@@ -28,12 +28,16 @@ pub enum DiskFault {
     Broken,
     Stalled,
     Full,
+    /// The log has space, but the groups' own files have none.
+    FullForStates,
 }
 
 #[derive(Debug, Default)]
 pub struct State {
     machines: BTreeMap<GroupId, Fault>,
     disk: Option<DiskFault>,
+    /// The disk completes this many more syncs. Every call after the last one fails, so nothing more becomes durable.
+    pub syncs_left: Option<usize>,
     /// The groups that a fault holds up now.
     pub blocked: BTreeSet<GroupId>,
     /// The groups whose state machines were opened, in that order.
@@ -61,10 +65,16 @@ impl Faults {
         self.state().disk = Some(fault);
     }
 
+    pub fn clear_machines(&self) {
+        self.state().machines.clear();
+        self.changed.notify_all();
+    }
+
     pub fn clear(&self) {
         let mut state = self.state();
         state.machines.clear();
         state.disk = None;
+        state.syncs_left = None;
         self.changed.notify_all();
     }
 
@@ -82,7 +92,12 @@ impl Faults {
         let faults = self.clone();
         hooked(disk, move |name, call| {
             let stalls = |state: &mut State| state.disk == Some(DiskFault::Stalled) && call == Call::Sync;
-            let state = faults.changed.wait_while(faults.state(), stalls).unwrap();
+            let mut state = faults.changed.wait_while(faults.state(), stalls).unwrap();
+            match &mut state.syncs_left {
+                Some(0) => return Err(io::Error::other("injected")),
+                Some(left) if matches!(call, Call::Sync | Call::SyncDir) => *left -= 1,
+                _ => {}
+            }
             let cannot_save = |(group, fault): (&GroupId, &Fault)| {
                 *fault == Fault::CannotSave && name.starts_with(&format!("group-{}.", group.0))
             };
@@ -93,6 +108,11 @@ impl Faults {
                     Err(io::Error::other("injected"))
                 }
                 Call::Create if state.disk == Some(DiskFault::Full) && is_data => {
+                    Err(io::ErrorKind::StorageFull.into())
+                }
+                Call::Create
+                    if state.disk == Some(DiskFault::FullForStates) && name.starts_with("group-") =>
+                {
                     Err(io::ErrorKind::StorageFull.into())
                 }
                 _ => Ok(()),
