@@ -4,7 +4,7 @@ use std::fmt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate::{GroupError, NodeId, ProposeError};
+use quorate::{GroupError, NodeId, ProposeError, ReplicaState};
 use tokio::time::sleep;
 
 use super::fleet::{AIMED, Fleet, PATIENCE};
@@ -289,6 +289,14 @@ impl<'a> Fleet<'a> {
             }
             // The catalog's leader may have failed with the request.
             Some(Err(Unavailable(error))) => !matches!(error, ProposeError::NotDone(_)) && impaired(&all) > 0,
+            // A source must save its state to skip the lost indexes, even if it is not one of the new hosts.
+            Some(Err(Unfinished(report, why)))
+                if event == Event::Recovery
+                    && self.host(report.source).volume.is_filled()
+                    && matches!(**why, Stuck { host, state: ReplicaState::OutOfSpace, .. } if host == report.source) =>
+            {
+                true
+            }
             None | Some(Err(NoQuorum(_) | Unfinished(..))) => {
                 let lacks_majority = event == Event::Move && 2 * impaired(placement) >= placement.len();
                 lacks_majority || to.voters.iter().any(|id| self.is_impaired(id))
