@@ -487,37 +487,24 @@ async fn a_watcher_ends_when_its_permission_is_taken_away() {
 }
 
 #[tokio::test]
-async fn a_watcher_ends_when_its_token_is_revoked() {
+async fn a_watcher_ends_when_its_token_is_logged_out() {
     let one = start().await;
-    let root = token(&one.channel, "root").await;
-    let (first, second) = (token(&one.channel, "ann").await, token(&one.channel, "ann").await);
+    let (ended, other) = (token(&one.channel, "ann").await, token(&one.channel, "ann").await);
     let mut watchers = Vec::new();
-    for token in [&first, &second, &root] {
+    for token in [&ended, &other] {
         let mut watcher = Watcher::open(&one, Some(token)).await;
         assert!(!watcher.create("a", "b").await.canceled);
         watchers.push(watcher);
     }
-    let mut ends_only_the_first = async || {
-        ok(one.kv().put(with(&root, put("a1", "")))).await;
-        let ended = next(&mut watchers.remove(0).responses).await;
-        assert!(ended.cancel_reason.contains("invalid auth token"), "{ended:?}");
-        for watcher in &mut watchers {
-            assert_eq!(next(&mut watcher.responses).await.events.len(), 1);
-        }
-    };
-
-    let logout = format!(r#"{{"token":"{first}"}}"#);
-    let (status, _) = post(one.server.addresses()[0], "/admin/v1/logout", &logout).await;
-    assert_eq!(status, 200);
-    ends_only_the_first().await;
-
-    let change = pb::AuthUserChangePasswordRequest {
-        name: "ann".into(),
-        password: "another".into(),
-        ..Default::default()
-    };
-    ok(Auth::new(one.channel.clone()).user_change_password(with(&root, change))).await;
-    ends_only_the_first().await;
+    let logout = format!(r#"{{"token":"{ended}"}}"#);
+    assert_eq!(post(one.address, "/admin/v1/logout", &logout).await.0, 200);
+    ok(one.kv().put(with(&other, put("a1", "")))).await;
+    let canceled = next(&mut watchers[0].responses).await;
+    assert!(
+        canceled.cancel_reason.contains("invalid auth token"),
+        "{canceled:?}"
+    );
+    assert_eq!(next(&mut watchers[1].responses).await.events.len(), 1);
 }
 
 #[tokio::test]

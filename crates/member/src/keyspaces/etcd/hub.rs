@@ -135,17 +135,11 @@ struct OpenStream {
     out: Box<dyn Outlet>,
 }
 
-/// The token of a stream. Its expiry does not end the stream's watchers, but its revocation does.
+/// The token of a stream. Its expiry does not end the stream's watchers, but a logout does.
 struct Login {
     /// The hash that identifies the token in a logout.
     token: Bytes,
-    /// The hash of the owner's password when the last watcher was created.
-    password: Option<Bytes>,
     is_logged_out: bool,
-}
-
-fn password_of(user: Option<&String>, auth: &Auth) -> Option<Bytes> {
-    Some(auth.users().get(user?)?.password.clone())
 }
 
 impl OpenStream {
@@ -156,10 +150,8 @@ impl OpenStream {
         }
     }
 
-    fn check_login(&self, auth: &Auth) -> Result<(), AuthError> {
-        let is_revoked =
-            |login: &Login| login.is_logged_out || login.password != password_of(self.owner.as_ref(), auth);
-        if self.login.as_ref().is_some_and(is_revoked) {
+    fn check_login(&self) -> Result<(), AuthError> {
+        if self.login.as_ref().is_some_and(|login| login.is_logged_out) {
             return Err(AuthError::InvalidToken);
         }
         Ok(())
@@ -306,7 +298,6 @@ impl HubTask {
                 let id = self.hub.open();
                 let login = token.map(|token| Login {
                     token,
-                    password: None,
                     is_logged_out: false,
                 });
                 self.streams.insert(
@@ -381,8 +372,8 @@ impl HubTask {
         };
         let may = owner.and_then(|owner| {
             // The logout may have overtaken this request.
-            if auth.is_enabled() && open.login.as_ref().is_some_and(|login| login.is_logged_out) {
-                return Err(AuthError::InvalidToken);
+            if auth.is_enabled() {
+                open.check_login()?;
             }
             auth.check_keys(owner.as_ref(), Access::Read, &key, &request.range_end)?;
             Ok(owner)
@@ -391,9 +382,6 @@ impl HubTask {
         match may {
             Ok(owner) => {
                 open.owner = owner.map(|owner| owner.user);
-                if let Some(login) = &mut open.login {
-                    login.password = password_of(open.owner.as_ref(), &auth);
-                }
                 self.hub.create(stream, request);
             }
             // etcd refuses such a revision first.
@@ -436,7 +424,7 @@ impl HubTask {
             let revision = auth.revision();
             let owner = open.owner.clone().map(|user| Requester { user, revision });
             let may = auth.check_keys(owner.as_ref(), Access::Read, key, range_end);
-            may.and_then(|()| open.check_login(&auth))
+            may.and_then(|()| open.check_login())
                 .err()
                 .map(|error| open.out.cancel_reason(error))
         });
