@@ -241,6 +241,11 @@ impl Common {
         self.gate.admit_root(caller).await.map(drop)
     }
 
+    /// The cluster's feature level, as far as this member knows it.
+    pub fn feature_level(&self) -> u32 {
+        self.node().feature_level()
+    }
+
     /// Admits a request of a protocol without users, which is served only while authentication is disabled.
     ///
     /// # Errors

@@ -90,11 +90,6 @@ impl ZooKeeper {
         );
     }
 
-    /// The cluster's feature level, as far as this member knows it.
-    pub fn feature_level(&self) -> u32 {
-        self.node().feature_level()
-    }
-
     /// Checks that this member can serve a session now. Without a leader it fails at once, so that the client
     /// tries another member.
     ///
