@@ -332,11 +332,10 @@ async fn a_watch_that_insists_on_a_leader_waits_for_the_first_one() {
 }
 
 #[tokio::test]
-async fn a_new_watcher_begins_between_the_writes_before_and_after_its_call() {
+async fn a_new_watcher_begins_between_its_members_writes_before_and_after_its_call() {
     let three = Three::start_with_delay(Duration::from_millis(50)).await;
-    let leader = three.leader();
-    let mut kv = Kv::new(three.channels[leader].clone());
-    let mut follower = Watch::new(three.channels[(leader + 1) % 3].clone());
+    let channel = &three.channels[(three.leader() + 1) % 3];
+    let (mut kv, mut follower) = (Kv::new(channel.clone()), Watch::new(channel.clone()));
     for _ in 0..3 {
         ok(kv.put(put("a", "before"))).await;
         let mut watch = ok(follower.watch(tokio_stream::iter([watch_on("a")]))).await;

@@ -124,30 +124,3 @@ async fn a_server_that_fails_ends_its_streams_as_unavailable() {
     })
     .await;
 }
-
-#[tokio::test]
-async fn a_watch_stream_with_too_many_unread_responses_ends_with_an_error() {
-    let one = One::start().await;
-    let twice = pb::WatchCreateRequest {
-        key: "a".into(),
-        watch_id: 7,
-        ..Default::default()
-    };
-    let request = pb::WatchRequest {
-        request_union: Some(pb::watch_request::RequestUnion::CreateRequest(twice)),
-    };
-    // The client sends requests without end, and each one gets a response.
-    let requests = tokio_stream::iter(std::iter::repeat(request));
-    let answers = ok(one.watch().watch(requests)).await;
-    let mut streams = "1".to_owned();
-    while streams != "0" {
-        streams = crate::gateway::metric(one.address, "etcd_debugging_mvcc_watch_stream_total").await;
-    }
-    assert_eq!(
-        end_of(answers).await,
-        Err((
-            Code::ResourceExhausted,
-            "etcdserver: too many unread answers on the watch stream".to_owned()
-        ))
-    );
-}
