@@ -155,11 +155,7 @@ impl Hub {
     /// Closes a stream with all its watchers.
     pub fn close(&mut self, stream: StreamId) {
         // Waking a watcher needs its stream.
-        let keys = self
-            .streams
-            .get(&stream)
-            .map(|open| Vec::from_iter(open.ids.values().copied()));
-        keys.into_iter().flatten().for_each(|key| self.wake(key));
+        self.wake_stream(stream);
         if let Some(closed) = self.streams.remove(&stream) {
             for watcher in closed.ids.into_values() {
                 self.remove_watcher(watcher);
@@ -415,6 +411,10 @@ impl Hub {
 
     /// A stream became full, or has room again.
     fn update_readers(&mut self, stream: StreamId) {
+        // Idle watchers would go on through history, and leave behind each one that has an event and no room.
+        if self.streams[&stream].full {
+            self.wake_stream(stream);
+        }
         for (_, key) in self.streams[&stream].ready_at.range((NOT_READY, 0)..) {
             let watcher = &self.watchers[key];
             let at = (watcher.next, *key);

@@ -3,10 +3,10 @@
 
 use std::collections::BTreeSet;
 
-use super::Hub;
-use crate::watch::History;
+use super::{Hub, NOT_READY};
 use crate::watch::by_key::ByKey;
 use crate::watch::matcher::Matcher;
+use crate::watch::{History, StreamId};
 
 /// Unsynced watchers that miss the same revisions, and got nothing from the last part of history. They are in neither
 /// `unsynced` nor `readers`, and their own `next` is out of date.
@@ -49,7 +49,8 @@ impl Hub {
 
     /// Makes these watchers idle, which have advanced to `next` without events. If others are idle at another revision, the
     /// larger number wins.
-    pub(super) fn make_idle(&mut self, watchers: Vec<u64>, next: i64) {
+    pub(super) fn make_idle(&mut self, mut watchers: Vec<u64>, next: i64) {
+        watchers.retain(|key| self.can_read(*key));
         if self.idle.next != next {
             if watchers.len() <= self.idle.watchers.len() {
                 return;
@@ -75,6 +76,17 @@ impl Hub {
             self.idle.want_prev_kv -= usize::from(filter.prev_kv);
             watcher.next = self.idle.next;
             self.add_unsynced(self.idle.next, key);
+        }
+    }
+
+    pub(super) fn wake_stream(&mut self, stream: StreamId) {
+        let unsynced = self
+            .streams
+            .get(&stream)
+            .into_iter()
+            .flat_map(|it| it.ready_at.range((NOT_READY, 0)..));
+        for key in Vec::from_iter(unsynced.map(|(_, key)| *key)) {
+            self.wake(key);
         }
     }
 
