@@ -18,7 +18,7 @@ pub(crate) mod space;
 pub(crate) mod unchecked;
 pub(crate) mod upgrade;
 pub(crate) mod users;
-mod witness;
+pub(crate) mod witness;
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -219,6 +219,7 @@ impl Handles {
             optional(cluster, "member attributes", members::exchange_attributes),
             optional(cluster, "member publication", members::publish),
             optional(cluster, "finalization event", cluster::upgrade::announce),
+            optional(cluster, "initial witness", cluster::witness::lead_if_left_out),
             optional(cluster, "auto compaction", auto_compaction::run),
             optional(cluster, "keyspace retention", cluster::retention::run),
             optional(cluster, "consistency checks", consistency::run),

@@ -1,11 +1,16 @@
 //! Requests that show, add and remove the cluster's witness.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::{ChangeError, ChangeRefusal, WitnessError, WitnessProblem, WitnessStatus};
+use tokio::time::sleep;
 
 use super::changes;
 use crate::{Caller, Cluster, Code, Error, Root};
+
+/// How many election timeouts the leader of a new cluster has to add the initial witness.
+const INITIAL_WAIT: u32 = 3;
 
 impl Cluster {
     /// What this member knows about the witness. `None` if the cluster has none.
@@ -42,6 +47,32 @@ impl Cluster {
         self.gate.admit_local(caller).await?.confirm_root().await?;
         let removed = self.node().remove_witness().await;
         removed.map_err(|error| of_witness(error, false))
+    }
+}
+
+/// Only a leader adds the initial witness. If a new cluster's leader was started without it, a member that has the
+/// setting takes over once, so that the result does not depend on who wins the first election.
+pub(crate) async fn lead_if_left_out(cluster: Arc<Cluster>) {
+    let (member, node) = (&cluster.member, cluster.node());
+    let is_founder = !member.store_status.had_data() && member.membership().voters.contains(&cluster.id());
+    if cluster.options.initial_witness.is_none() || !is_founder {
+        return;
+    }
+    cluster.serving().await;
+    let added = async {
+        while node.witness().is_none() {
+            sleep(member.config.heartbeat).await;
+        }
+    };
+    quorate_env::select! {
+        () = added => return,
+        () = sleep(member.config.election * INITIAL_WAIT) => {}
+    }
+    if node.witness().is_none() && cluster.is_finalized() && !node.status().is_leader() {
+        tracing::warn!("the leader has not added the witness: give every member the same --initial-witness");
+        if let Err(error) = node.transfer(Some(cluster.id())).await {
+            tracing::warn!(%error, "cannot take over to add the witness; run `quorate witness add`");
+        }
     }
 }
 
