@@ -79,18 +79,18 @@ class GrpcSession(Session):
         return await self.next_message()
 
     def on_frame(self, kind: int, stream: int, payload: bytes) -> None:
-        """Sees every frame that arrives."""
+        """Sees every frame that arrives. Settings are acknowledged first, because the server applies them only then."""
 
     async def next_message(self) -> bytes:
         while len(self.buffer) < (end := 5 + int.from_bytes(self.buffer[1:5], "big")):
             kind, flags, stream, payload = await wire.next_frame(self.reader)
-            self.on_frame(kind, stream, payload)
             if kind in (wire.SETTINGS, wire.PING) and not flags & wire.ACK:
                 self.writer.write(frame(kind, wire.ACK, 0, payload if kind == wire.PING else b""))
             elif stream == self.stream and kind == wire.DATA:
                 self.buffer += payload
             elif stream == self.stream and (kind == wire.RST_STREAM or flags & wire.END_STREAM):
                 raise Failed("the call ended with an error status")
+            self.on_frame(kind, stream, payload)
         message, self.buffer = bytes(self.buffer[5:end]), self.buffer[end:]
         return message
 
