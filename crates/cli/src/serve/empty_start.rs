@@ -132,17 +132,19 @@ async fn timelines(
 
 /// `None` if the archive has yet to be created.
 fn open(place: &Place, is_new: impl FnOnce(&Path) -> io::Result<bool>) -> Result<Option<Archive>, Refusal> {
-    match place.directory() {
-        Some(path) if !path.try_exists().map_err(unchecked)? => {
-            if is_new(path).map_err(unchecked)? {
+    if let Some(path) = place.directory() {
+        // Another initial member may create the directory at any moment, so its absence is checked last.
+        let is_new = is_new(path);
+        if !path.try_exists().map_err(unchecked)? {
+            if is_new.map_err(unchecked)? {
                 return Ok(None);
             }
-            Err(Refusal::NoDirectory(
+            return Err(Refusal::NoDirectory(
                 shell_word(&redact(&path.to_string_lossy())).to_string(),
-            ))
+            ));
         }
-        _ => place.open_existing().map(Some).map_err(unchecked),
     }
+    place.open_existing().map(Some).map_err(unchecked)
 }
 
 /// Whether a missing directory is a new location, rather than one on a share that is not mounted. An unused mount
@@ -174,4 +176,22 @@ fn is_mount_point(path: &Path) -> bool {
 
 fn unchecked(error: impl std::error::Error) -> Refusal {
     Refusal::Unchecked(redact(&error.to_string()))
+}
+
+#[cfg(test)]
+mod tests {
+    use quorate_testkit::TempDir;
+
+    use super::*;
+
+    #[test]
+    fn a_directory_that_another_member_creates_during_the_check_is_opened() {
+        let dir = TempDir::new();
+        let place = Place::new(dir.0.join("archive").to_str().unwrap()).unwrap();
+        let opened = open(&place, |path| {
+            fs::create_dir(path)?;
+            is_new(path, &dir.0.join("data"), false)
+        });
+        assert!(opened.unwrap().is_some());
+    }
 }
