@@ -143,6 +143,11 @@ async fn encryption_is_turned_on_and_the_key_is_changed_without_a_gap() {
     let mut it = Setup::new(&[]);
     let first = it.key_file("first", &[]);
     it.restart("").await;
+    // The first snapshot must be of revision 1.
+    wait_for("a snapshot", async || {
+        it.timelines("").pop().filter(|it| it["snapshots"] != 0)
+    })
+    .await;
     it.save("", 1).await;
     quorate_ok(&["put", "early", SECRET, "--endpoints", &it.server.url()]);
     let clear = it.save("", 1).await;
