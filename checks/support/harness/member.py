@@ -77,6 +77,8 @@ class Member:
     def __init__(self, name: str, place: Place, command: Sequence[str], log: str | Path, **options: Any) -> None:
         self.name, self.place, self.command, self.log = name, place, list(command), str(log)
         self.options = {"stdin": subprocess.DEVNULL, "env": environment(), **options}
+        # The descriptor of a pipe that leads to the log, if the member is not to write there directly.
+        self.pipe: int | None = None
         # The offset of its last start in the log.
         self.began_at = 0
         # Whether the check has ended it since that start.
@@ -128,7 +130,8 @@ class Member:
         self.judge.catch_up()
         with open(self.log, "a") as log:
             self.began_at = log.tell()
-            self.process = subprocess.Popen([*self.place.prefix, *self.command], stdout=log, stderr=log, **self.options)
+            output = log.fileno() if self.pipe is None else self.pipe
+            self.process = subprocess.Popen([*self.place.prefix, *self.command], stdout=output, stderr=output, **self.options)
         if self.is_quorate():
             self.judge.follow(self.process, self.log, self.began_at)
             if any(word in ("--log-level=warn", "--log-level=error") or word.startswith("--log-outputs") for word in self.command):
