@@ -1,6 +1,6 @@
 """Runs scenarios that inject faults into clusters of real processes. A failed run keeps its logs and data.
 
-An argument names a scenario, a pair of faults as it was printed, or a set: `under-load`, or the seeded samples `pairs` and `witness-pairs`.
+An argument names a scenario, a pair of faults as it was printed, or a set: `under-load`, `surroundings`, or the seeded samples `pairs` and `witness-pairs`.
 """
 
 import argparse

@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from checks.support.harness import Member, Place, wait_for
+from checks.support.harness.log_pipe import LogPipe
 from checks.support.harness.network import CLIENTS
 from checks.processes import damage
 from checks.processes.damage import Damage, Missed
@@ -156,6 +157,27 @@ class Faults:
         """They still reach each other, their clients and the witness."""
         self.separate(members, self.cluster.others(*members))
 
+    @contextmanager
+    def lost_large_packets(self, sender: Member) -> Iterator[None]:
+        """Within the block, only the member's small packets reach its peers, as with a wrong MTU. Then the network is healed."""
+        network, receivers = self.run.network, addresses(self.cluster.others(sender))
+        assert network
+        self.declare()
+        before = sum(map(network.large_packets_lost, receivers))
+        for receiver in receivers:
+            network.drop([sender.place.host], receiver, only_large=True)
+        yield
+        self.heal()
+        if sum(map(network.large_packets_lost, receivers)) == before:
+            raise Missed(f"{sender.name} has sent no large packet")
+
+    def reset_connections(self) -> None:
+        """Those between the members, and those to the witness's store."""
+        assert self.run.network
+        self.declare()
+        if not sum(map(self.run.network.reset_connections, addresses(self.cluster.members))):
+            raise Missed("no connection was reset")
+
     def heal(self) -> None:
         assert self.run.network
         self.run.network.heal()
@@ -163,6 +185,17 @@ class Faults:
     def renew_certificates(self) -> None:
         self.declare(self.cluster.members, "replaced-certificate")
         self.cluster.credentials.renew()
+
+    # The log
+
+    @contextmanager
+    def blocked_log(self, pipe: LogPipe) -> Iterator[None]:
+        """Within the block, the pipe is full and nobody reads it."""
+        self.declare()
+        freeze(pipe.reader)
+        pipe.fill()
+        yield
+        pipe.reader.send_signal(signal.SIGCONT)
 
     # Data
 

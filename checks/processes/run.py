@@ -8,6 +8,7 @@ from contextlib import ExitStack
 from pathlib import Path
 
 from checks.support.harness import Place
+from checks.support.harness.names import Names
 from checks.support.harness.network import Network
 
 
@@ -17,15 +18,29 @@ class Run:
         self.seed, self.rng = int(options.seed), random.Random(options.seed)
         self.began, self.cleanup, self.has_failed = time.monotonic(), ExitStack(), False
         self.network: Network | None = None
+        self.names: Names | None = None
 
     def use_network(self, hosts: int) -> None:
         """From now on, members run in network namespaces, and this thread is on their clients' host."""
         self.network = self.cleanup.enter_context(Network("run", hosts))
         self.cleanup.enter_context(self.network.entered())
 
+    def use_names(self) -> Names:
+        """From now on, this thread and its programs ask the name servers of the run's network, and peer URLs have host names."""
+        assert self.network
+        self.names = self.cleanup.enter_context(Names(self.network, self.dir / "names"))
+        return self.names
+
+    def by_name(self, url: str) -> str:
+        """The URL with its host's name, if the run uses names."""
+        return self.names.url(url) if self.names else url
+
     def place(self, host: int, data: Path) -> Place:
         """On this host of the network, or else on loopback."""
-        return self.network.place(host, str(data)) if self.network else Place.local(str(data))
+        place = self.network.place(host, str(data)) if self.network else Place.local(str(data))
+        if self.names:
+            place.listens, place.peer_url = place.peer_url, self.names.url(place.peer_url)
+        return place
 
     def sleep(self, shortest: float, longest: float) -> None:
         time.sleep(self.rng.uniform(shortest, longest))

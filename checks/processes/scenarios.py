@@ -5,7 +5,7 @@ import os
 from collections.abc import Callable, Iterator
 from functools import partial
 
-from checks.support.harness import missing_program, network, skip
+from checks.support.harness import missing_program, names, network, skip
 from checks.processes import disks, injection
 from checks.processes.pairs.cases import Case, sample
 from checks.processes.pairs.scenario import Pair
@@ -18,8 +18,11 @@ from checks.processes.under_load import (
     on_certificates,
     on_disks,
     on_links,
+    on_logs,
     on_members,
+    on_names,
     on_network,
+    on_packets,
     on_patroni,
     on_processes,
     on_witness,
@@ -59,8 +62,23 @@ LONG: dict[str, Scenario] = {
     "witness-fails": (on_witness.store_fails, "network s3"),
     "witness-patroni": (on_patroni.failover, "network etcd postgresql"),
 }
+# Each of these runs on three members, and on two with either kind of witness.
+WITNESSES = {"": (None, ""), "+s3": ("s3", "s3"), "+quorate": ("quorate", "")}
+SURROUNDINGS: dict[str, Scenario] = {
+    f"{name}{suffix}": (partial(play, store=store), f"network {needs} {store_needs}")
+    for name, play, needs in [
+        ("slow-lookups", on_names.slow_lookups, "names"),
+        ("silent-addresses", on_names.silent_addresses, "names"),
+        ("no-name-servers", on_names.no_name_servers, "names"),
+        ("names-at-bootstrap", on_names.at_bootstrap, "names"),
+        ("mtu-of-leader", on_packets.of_leader, ""),
+        ("mtu-of-preferred", on_packets.of_preferred, ""),
+        ("blocked-logs", on_logs.blocked, ""),
+    ]
+    for suffix, (store, store_needs) in WITNESSES.items()
+} | {"client-names": (on_names.client_commands, "network names")}
 SCENARIOS: dict[str, Scenario] = {
-    **{name: (play, f"client {needs}") for name, (play, needs) in (UNDER_LOAD | LONG).items()},
+    **{name: (play, f"client {needs}") for name, (play, needs) in (UNDER_LOAD | LONG | SURROUNDINGS).items()},
     "soak": (lambda run: Soak(run).play(), "network"),
     "rollback": (lambda run: Rollback(run).play(), "network"),
     "drill": (lambda run: Drill(run).play(), "network tmpfs"),
@@ -81,6 +99,8 @@ def expand(options: argparse.Namespace, seed: int) -> Iterator[str]:
     for name in options.scenarios:
         if name == "under-load":
             yield from UNDER_LOAD | LONG if "QUORATE_TEST_FULL" in os.environ else UNDER_LOAD
+        elif name == "surroundings":
+            yield from SURROUNDINGS
         elif name == "pairs":
             if not options.released:
                 skip("pairs with an upgrade need --released")
@@ -95,6 +115,7 @@ def missing(client: str, requirement: str) -> str | None:
     """Why this machine does not meet the requirement."""
     probes: dict[str, Callable[[], str | None]] = {
         "network": network.missing,
+        "names": names.missing,
         "tmpfs": disks.missing_tmpfs,
         "fuse": partial(disks.missing_fuse, client),
         "strace": injection.missing,

@@ -38,7 +38,9 @@ def running(kind: str, run: Run) -> Iterator[Witness]:
     if kind == "s3":
         with ObjectStore(WEED, place.host, place.prefix) as bucket:
             try:
-                yield Witness("s3://backups/witness", place, bucket.process, lambda: delete_object(bucket), bucket.variables())
+                variables = bucket.variables()
+                variables["AWS_ENDPOINT"] = run.by_name(variables["AWS_ENDPOINT"])
+                yield Witness("s3://backups/witness", place, bucket.process, lambda: delete_object(bucket), variables)
             finally:
                 # It may be paused, and takes ten seconds to shut down.
                 bucket.process.kill()
@@ -49,4 +51,4 @@ def running(kind: str, run: Run) -> Iterator[Witness]:
 
     with Member.alone(["etcd"] if kind == "etcd" else [run.quorate, "serve"], place) as server:
         server.wait_until("the store serves", lambda: succeeds("put", "other", "key"))
-        yield Witness(f"{place.client_url}/witness", place, server.process, lambda: succeeds("del", "/witness"), {})
+        yield Witness(f"{run.by_name(place.client_url)}/witness", place, server.process, lambda: succeeds("del", "/witness"), {})
