@@ -37,6 +37,9 @@ def install_packages(steps: list[Step]) -> None:
 
 def summarize(outcomes: dict[str, Outcome]) -> bool:
     """Returns whether no step has failed."""
+    for name, it in outcomes.items():
+        if it.excerpt:
+            print(f"=== why {name} failed\n{it.excerpt}")
     print(f"=== summary, with QUORATE_SEED={os.environ['QUORATE_SEED']}\n{'step':28} wall s  CPU s  tests")
     for name, it in outcomes.items():
         print(f"{name:28} {it.seconds:6.0f} {it.cpu_seconds:6.0f} {it.tests or '':6}  {it.status.value}{it.note and ': '}{it.note}")

@@ -55,6 +55,22 @@ class Outcome:
     tests: int = 0
     seconds: float = 0
     cpu_seconds: float = 0
+    # For a failed step, the part of its output that says why.
+    excerpt: str = ""
+
+
+def excerpt(output: str, limit: int = 120) -> str:
+    """The end of the output. Cargo goes on after a failed test, so for Rust tests this is each failure's name and panic."""
+    reports = re.findall(r"^---- \S.* stdout ----$(?s:.*?)(?=^---- \S.* stdout ----$|^failures:$)", output, re.M)
+    if not reports:
+        return "\n".join(output.splitlines()[-limit:])
+    share = max(limit // len(reports), 10)
+    lines: list[str] = []
+    for report in reports:
+        name, *rest = report.strip().splitlines()
+        panic = next((at for at, line in enumerate(rest) if " panicked at " in line), max(len(rest) - share, 0))
+        lines += [name, *rest[panic : panic + share]]
+    return "\n".join(line[:400] for line in lines[: limit + len(reports)])
 
 
 def missing_programs(names: str) -> list[str]:
@@ -134,7 +150,7 @@ class Runner:
         process.returncode = os.waitstatus_to_exitcode(status)
         output, seconds = self.log(step).read_text(errors="replace"), time.monotonic() - started
         if process.returncode != 0:
-            outcome = Outcome(Status.FAILED, "timed out" if seconds > self.timeout else f"exit code {process.returncode}")
+            outcome = Outcome(Status.FAILED, "timed out" if seconds > self.timeout else f"exit code {process.returncode}", excerpt=excerpt(output))
         elif skips := re.findall(r"^skipped: (.*)", output, re.M):
             outcome = Outcome(self.incomplete, "; ".join(dict.fromkeys(skips)))
         else:

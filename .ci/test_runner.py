@@ -4,7 +4,7 @@ import tempfile
 import unittest
 from pathlib import Path
 
-from runner import Lane, Runner, Step, select
+from runner import Lane, Runner, Step, excerpt, select
 
 
 def statuses(*steps, strict=False, keep_going=True, timeout=600):
@@ -31,6 +31,12 @@ class Outcomes(unittest.TestCase):
 
     def test_a_step_that_hangs_fails(self):
         self.assertEqual(statuses(Step("a", "exec sleep 600"), timeout=0), ["FAILED"])
+
+    def test_the_excerpt_names_a_failed_test_that_many_lines_follow(self):
+        noise = "test other ... ok\n" * 500
+        report = f"failures:\n\n---- a::b stdout ----\n{noise}thread 'a::b' panicked at a.rs:1:1:\nwrong\n\nfailures:\n    a::b\n"
+        self.assertEqual(excerpt(noise + report + noise), "---- a::b stdout ----\nthread 'a::b' panicked at a.rs:1:1:\nwrong")
+        self.assertEqual(excerpt("a\nb\nc\n", limit=2), "b\nc")
 
     def test_a_selection_includes_what_it_needs(self):
         steps = [Step("a", ""), Step("b", "", needs="a"), Step("c", ""), Step("d/x", "", needs="b"), Step("d/y", "")]
