@@ -162,6 +162,16 @@ impl<S: StateMachine> Groups<S> {
         let placement = placement?;
         let source = best_source(&placement, &reports).ok_or(GroupError::NoReplica(group))?;
         let (best, order) = (&reports[&source], |host| rank(&placement, &reports, host));
+        // The source may not have learned yet of the recovery that an earlier call has decided. With that call's
+        // version, the catalog treats the command as a repetition, and the source skips indexes only once.
+        let is_pending = |it: &Recovery| {
+            let is_same = !it.is_restore() && it.source.host == source && placement.wanted() == hosts;
+            is_same && best.voters.iter().any(|host| placement.is_abandoned(*host))
+        };
+        let version = placement
+            .recovery()
+            .filter(is_pending)
+            .map_or(version, |it| it.fence.0);
         let lost = reports
             .iter()
             .filter(|(host, report)| report.state.is_down() || order(**host) > order(source));

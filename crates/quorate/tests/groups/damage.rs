@@ -282,11 +282,10 @@ async fn a_diverged_replica_keeps_its_state_when_it_is_replaced() {
     done(|| hosts.on(B).set_replicas(HASHED, ReplicaSet::new([B, C])))
         .await
         .unwrap();
+    // The failure is reported before the state is saved, so there may be no file yet.
     until(|| {
-        hosts
-            .files(A, HASHED)
-            .iter()
-            .all(|name| name.contains("outvoted"))
+        let files = hosts.files(A, HASHED);
+        !files.is_empty() && files.iter().all(|name| name.contains("outvoted"))
     })
     .await;
     assert_diverged_state_is_kept(&hosts);
