@@ -74,6 +74,7 @@ fn client(args: &Args) -> Result<reqwest::Client, Failure> {
     crate::install_tls_provider();
     let mut builder = reqwest::Client::builder()
         .no_proxy()
+        .dns_resolver(quorate_witness::dns::RotatingResolver::default())
         .timeout(TIMEOUT)
         .redirect(reqwest::redirect::Policy::none());
     if let Some(file) = &args.ca_file {

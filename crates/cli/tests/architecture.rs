@@ -214,6 +214,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-load",
             "quorate-replica",
             "quorate-server",
+            "quorate-witness",
             "quorate-zookeeper",
         ],
     ),

@@ -18,6 +18,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long to wait for the answer to a write. A server gives up after 5 s and two election timeouts, and its
 /// answer then says more than a timeout here.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
+/// With glibc's defaults, this lets a lookup reach the third name server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// Whether a call may be repeated after an attempt whose outcome is unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +64,7 @@ pub struct Options {
     pub dialer: Dialer,
     /// The credentials. Without them, requests carry no token.
     pub login: Option<Arc<Login>>,
-    /// The time limit for establishing a connection.
+    /// The time limit for establishing a connection, once the host name is resolved.
     pub dial_timeout: Duration,
     /// The time limit for a response. The default is 5 s for a read and 10 s for a write.
     pub request_timeout: Option<Duration>,
@@ -170,6 +172,11 @@ impl Cluster {
     async fn dial(&self, endpoint: &str) -> Result<Channel, Fault> {
         let found = self.dialer().to(endpoint);
         let (url, dialer) = found.map_err(|error| Fault::NotSent(error.to_string()))?;
+        let limit = self.options.request_timeout.unwrap_or(LOOKUP_TIMEOUT);
+        let resolved = tokio::time::timeout(limit.max(self.options.dial_timeout), dialer.resolve(&url)).await;
+        resolved
+            .map_err(|_| Fault::NotSent("no name server has answered in time".to_owned()))?
+            .map_err(|error| Fault::NotSent(error.to_string()))?;
         let mut server = Endpoint::from(url).connect_timeout(self.options.dial_timeout);
         if let Some(keepalive) = self.options.keepalive {
             server = server

@@ -12,9 +12,10 @@ use http::Uri;
 use http::uri::InvalidUri;
 use hyper_util::rt::TokioIo;
 use quorate::Stream;
+use quorate::net::Resolver;
 use quorate::tls::{Tls, TlsError, TlsOptions, explain};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tonic::codegen::Service;
 
 /// Connects to the host of a URL. Reads the system's authorities for the first connection that needs them.
@@ -22,6 +23,7 @@ use tonic::codegen::Service;
 pub struct Dialer {
     /// Connects to this socket in the file system, whatever the URL's host.
     socket: Option<PathBuf>,
+    resolver: Resolver,
     options: TlsOptions,
     /// Hosts whose certificate must be valid for another name than their own.
     server_names: Arc<BTreeMap<String, String>>,
@@ -43,6 +45,7 @@ impl Dialer {
     pub fn new(options: TlsOptions) -> Dialer {
         Dialer {
             socket: None,
+            resolver: Resolver::default(),
             options,
             server_names: Arc::default(),
             tls: Arc::default(),
@@ -61,6 +64,21 @@ impl Dialer {
             server_names: Arc::new(names),
             ..self
         }
+    }
+
+    /// Shares the lookups and the last addresses of `resolver`.
+    pub fn with_resolver(self, resolver: Resolver) -> Dialer {
+        Dialer { resolver, ..self }
+    }
+
+    /// Waits until the host of `url` has an address. Call this before a connection's time limit begins: a lookup
+    /// takes five seconds for each name server that is down.
+    pub async fn resolve(&self, url: &Uri) -> io::Result<()> {
+        if self.socket.is_some() {
+            return Ok(());
+        }
+        let lookup = self.resolver.look_up(url.host().unwrap_or_default()).await;
+        lookup.addresses(0).await.map(drop)
     }
 
     /// The URL of an endpoint in the form that HTTP needs, and the dialer for it. HTTP has no URLs for
@@ -115,11 +133,10 @@ impl Dialer {
     pub async fn dial(&self, url: &Uri) -> io::Result<Box<dyn Stream>> {
         let host = url.host().unwrap_or_default();
         let port = url.port_u16().unwrap_or(2379);
-        let bare = host.trim_start_matches('[').trim_end_matches(']');
         let stream: Box<dyn Stream> = match &self.socket {
             Some(path) => Box::new(UnixStream::connect(path).await?),
             None => {
-                let stream = TcpStream::connect((bare, port)).await?;
+                let stream = self.resolver.connect(host, port).await?;
                 stream.set_nodelay(true)?;
                 Box::new(stream)
             }

@@ -7,23 +7,20 @@ mod networks;
 mod tls;
 
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
-use std::sync::Arc;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use quorate::net::{Resolver, connect_to_any};
 use quorate_kv::consul::catalog::{Probe, Status, truncated};
 use quorate_replica::{Prober, Verdict};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout_at};
 use url::Url;
 
 pub use networks::{InvalidNetwork, Networks};
-
-/// Each lookup blocks a thread, and cannot be canceled.
-const MAX_LOOKUPS: usize = 256;
 
 /// Runs HTTP and TCP checks for a replica.
 #[derive(Debug)]
@@ -33,7 +30,7 @@ pub struct NetworkProber {
     concurrency: usize,
     /// The leader's schedule has the same limit, but another member's may be higher.
     slots: Semaphore,
-    lookups: Arc<Semaphore>,
+    resolver: Resolver,
     tls: tls::Connectors,
 }
 
@@ -112,52 +109,25 @@ impl NetworkProber {
             runtime,
             concurrency,
             slots: Semaphore::new(concurrency),
-            lookups: Arc::new(Semaphore::new(MAX_LOOKUPS)),
+            resolver: Resolver::default(),
             tls: tls::Connectors::default(),
         }
     }
 
     /// Extends the deadline by the wait for other lookups, which is not the fault of this target.
-    async fn resolve(
-        &self,
-        host: &str,
-        port: u16,
-        deadline: &mut Instant,
-    ) -> Result<Vec<SocketAddr>, Failure> {
-        if let Ok(ip) = host.parse() {
-            return Ok(vec![SocketAddr::new(ip, port)]);
-        }
-        let queued = Instant::now();
-        let (name, slot) = (
-            (host.to_owned(), port),
-            self.lookups.clone().acquire_owned().await,
-        );
-        *deadline += queued.elapsed();
-        let lookup = tokio::task::spawn_blocking(move || {
-            let _slot = slot;
-            name.to_socket_addrs().map(Iterator::collect)
-        });
-        Ok(timeout_at(*deadline, lookup).await?.map_err(io::Error::from)??)
-    }
-
     async fn connect(&self, url: &Url, probe: &Probe, deadline: &mut Instant) -> Result<TcpStream, Failure> {
         let (host, port) = destination(url, probe)?;
-        let mut addresses = self.resolve(host, port, deadline).await?;
-        let mut failure = addresses
-            .first()
-            .map_or(Failure::Invalid("the host has no address"), |first| {
-                Failure::Forbidden(first.ip())
-            });
+        let queued = Instant::now();
+        let lookup = self.resolver.look_up(host).await;
+        *deadline += queued.elapsed();
+        let mut addresses = timeout_at(*deadline, lookup.addresses(port)).await??;
+        let forbidden = Failure::Forbidden(addresses[0].ip());
         addresses.retain(|address| self.networks.allows(address.ip()));
-        for (tried, address) in addresses.iter().enumerate() {
-            let share = (*deadline - Instant::now()) / (addresses.len() - tried) as u32;
-            failure = match timeout(share, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(error)) => Failure::Connect(*address, error),
-                Err(elapsed) => Failure::Connect(*address, elapsed.into()),
-            };
-        }
-        Err(failure)
+        let first = *addresses.first().ok_or(forbidden)?;
+        let connected = timeout_at(*deadline, connect_to_any(addresses)).await;
+        connected
+            .unwrap_or_else(|elapsed| Err((first, elapsed.into())))
+            .map_err(|(address, error)| Failure::Connect(address, error))
     }
 
     async fn run(&self, url: &Url, probe: &Probe) -> Result<(Status, String), Failure> {

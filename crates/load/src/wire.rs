@@ -60,7 +60,9 @@ impl Endpoint {
 
     /// Connects.
     pub async fn dial(&self, timeout: Duration) -> Result<(SendRequest<Bytes>, Polled), String> {
+        let resolved = self.dialer.resolve(&self.url).await;
         let dial = async {
+            resolved.map_err(|error| error.to_string())?;
             let stream = self.dialer.dial_api(&self.url).await;
             let stream = stream.map_err(|error| error.to_string())?;
             h2::client::Builder::new()

@@ -166,6 +166,9 @@ pub use groups::recovery::RecoveredGroup;
 pub use groups::routing::Route;
 pub use host::disk::DirDisk;
 pub use host::executor::Executor;
+// For the server's other connections.
+#[doc(hidden)]
+pub use host::net;
 pub use host::peer::requests::PeerRequest;
 // For the server's own threads.
 #[doc(hidden)]

@@ -12,6 +12,9 @@
 //! }
 //! ```
 
+// The command line uses this as well.
+#[doc(hidden)]
+pub mod dns;
 mod key;
 mod location;
 mod object;
@@ -26,6 +29,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate::net::Resolver;
 use quorate::tls::TlsOptions;
 use quorate::{WitnessRequest, WitnessStore};
 use quorate_client::{Cluster, Dialer, Login, Options};
@@ -67,6 +71,7 @@ pub struct Stores {
 struct Clients {
     credentials: Credentials,
     own_keys: Option<OwnKeys>,
+    resolver: Resolver,
     /// The last bucket. Its client keeps connections and temporary credentials.
     bucket: Mutex<Option<(String, Arc<Bucket>)>>,
 }
@@ -91,6 +96,7 @@ impl Stores {
             clients: Arc::new(Clients {
                 credentials,
                 own_keys,
+                resolver: Resolver::default(),
                 bucket,
             }),
             thread: Mutex::default(),
@@ -204,7 +210,7 @@ impl Clients {
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, why));
         }
         let options = Options {
-            dialer: Dialer::new(self.credentials.tls.clone()),
+            dialer: Dialer::new(self.credentials.tls.clone()).with_resolver(self.resolver.clone()),
             login: self.credentials.login.clone(),
             dial_timeout: TIMEOUT,
             request_timeout: Some(TIMEOUT),

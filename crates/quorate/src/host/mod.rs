@@ -7,14 +7,17 @@
 //! | the thread of the log, the threads of the stores | [`disk_thread`], [`flusher`] on a [`pool`]; [`work`] queues |
 //! | the disk that they write to | [`disk`], [`staging`] of an incoming snapshot |
 //! | connections to the other members | [`peer`], over a [`transport`]; TLS is in `tls` |
+//! | connecting to a host name | [`net`] |
 //! | a Unix domain socket | [`unix_socket`] |
 //! | a bound for connections that send nothing | [`pending_connections`] |
 //! | threads that give way to requests | [`priority`] |
 
+mod attempts;
 pub(crate) mod disk;
 pub(crate) mod disk_thread;
 pub(crate) mod executor;
 pub(crate) mod flusher;
+pub mod net;
 pub(crate) mod peer;
 pub(crate) mod pending_connections;
 pub(crate) mod pool;

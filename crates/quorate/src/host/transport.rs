@@ -14,6 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 
+use super::net::Resolver;
 use super::unix_socket::UnixSocket;
 
 /// A connection that carries bytes in order, in both directions.
@@ -74,6 +75,7 @@ pub struct TcpTransport {
     /// Each with the [`UnixSocket`] that keeps its file.
     sockets: Vec<(UnixListener, UnixSocket)>,
     dead_after: Duration,
+    resolver: Resolver,
 }
 
 impl TcpTransport {
@@ -94,6 +96,7 @@ impl TcpTransport {
             listeners: ours,
             sockets: Vec::new(),
             dead_after,
+            resolver: Resolver::default(),
         })
     }
 
@@ -150,7 +153,14 @@ impl Transport for TcpTransport {
                 let why = "the address requires TLS, but this member has no certificates";
                 return Err(io::Error::new(io::ErrorKind::Unsupported, why));
             }
-            let stream = TcpStream::connect(address).await?;
+            let parts = address.rsplit_once(':');
+            let Some((host, Ok(port))) = parts.map(|(host, port)| (host, port.parse())) else {
+                return Err(io::Error::new(
+                    io::ErrorKind::InvalidInput,
+                    "the address must be HOST:PORT",
+                ));
+            };
+            let stream = self.resolver.connect(host, port).await?;
             tune(&stream, self.dead_after)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })

@@ -21,6 +21,8 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::dns::RotatingResolver;
+
 /// A request body is handed to the connection in slices of this size, so that its progress is visible.
 const SLICE_BYTES: usize = 64 << 10;
 /// Socket buffers hide the progress of this many bytes.
@@ -114,6 +116,7 @@ impl Connector {
             let builder = reqwest::Client::builder()
                 .user_agent(&agent)
                 .http1_only()
+                .dns_resolver(RotatingResolver::default())
                 .https_only(!is_on(Key::AllowHttp))
                 .connect_timeout(connect)
                 .danger_accept_invalid_certs(is_on(Key::AllowInvalidCertificates));

@@ -15,7 +15,6 @@ use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
-use super::attempts::Attempts;
 use super::frame::WriteBuffer;
 use super::inquire::exchange;
 use super::link::{ConnectedAddress, LaneLock};
@@ -23,6 +22,7 @@ use super::links::Dialing;
 use super::outbox::{Item, Outbox};
 use super::{Jitter, Lane};
 use crate::error::Fatal;
+use crate::host::attempts::Attempts;
 use crate::host::transport::Stream;
 use crate::host::wakers::when_woken;
 use crate::host::work::Report;

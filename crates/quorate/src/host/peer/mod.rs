@@ -19,7 +19,6 @@ use crate::host::work::{Report, Reports, panic_text};
 use crate::metrics::Metrics;
 
 mod admission;
-mod attempts;
 mod certificates;
 mod dial;
 mod frame;

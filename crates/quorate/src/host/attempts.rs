@@ -13,19 +13,19 @@ use tracing::Instrument;
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// The attempts at all addresses. Dropping it ends them.
-pub(super) struct Attempts<A, T> {
+pub(super) struct Attempts<Address, A, T> {
     attempt: A,
-    waiting: VecDeque<String>,
+    waiting: VecDeque<Address>,
     running: JoinSet<T>,
 }
 
-impl<A, F, T> Attempts<A, T>
+impl<Address, A, F, T> Attempts<Address, A, T>
 where
-    A: Fn(String) -> F,
+    A: Fn(Address) -> F,
     F: Future<Output = T> + Send + 'static,
     T: Send + 'static,
 {
-    pub(super) fn new(addresses: Vec<String>, attempt: A) -> Attempts<A, T> {
+    pub(super) fn new(addresses: Vec<Address>, attempt: A) -> Self {
         Attempts {
             attempt,
             waiting: addresses.into(),
