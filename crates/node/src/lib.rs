@@ -13,6 +13,7 @@
 //! | proposals, reads and membership changes up to their answers | `proposals`, `reads`, `changes` |
 //! | forwarded requests that arrive twice | `seen` |
 //! | reads by lease | `lease` |
+//! | a preferred member that keeps losing leadership | `unstable_leaders` |
 //! | confirmations that wait for few entries; a state machine that is stuck | `conflicts`; `stalled_machine` |
 //! | what a configuration says about a member besides its id | [`about`] |
 //! | snapshots, sent and received | `snapshot` |
@@ -72,6 +73,7 @@ pub mod stored;
 pub mod supervisor;
 mod tail;
 mod timers;
+mod unstable_leaders;
 mod upgrade;
 pub mod wire;
 pub mod witness;

@@ -14,7 +14,9 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use quorate_base::{Index, LogId, LogRetention, NodeId, Term};
 use quorate_marks::reached;
-use quorate_raft::{self as raft, Body, Input, Message, Note, Outgoing, Placed, Raft, RoleKind, SnapMeta};
+use quorate_raft::{
+    self as raft, Body, Input, Message, Note, Outgoing, Placed, Priority, Raft, RoleKind, SnapMeta,
+};
 use quorate_wal::Record;
 
 use crate::apply::Applier;
@@ -39,6 +41,7 @@ use crate::stalled_machine::StalledMachine;
 use crate::status::Status;
 use crate::tail::Tail;
 use crate::timers::Timers;
+use crate::unstable_leaders::UnstableLeaders;
 use crate::witness::client::Client;
 use crate::writes::Writes;
 use repair::{Repairs, UNDER_REPAIR};
@@ -60,6 +63,7 @@ pub struct Node {
     hanging: Hanging,
     full_disk: FullDisk,
     stalled_machine: StalledMachine,
+    unstable_leaders: UnstableLeaders,
     appends: Appends,
     applier: Applier,
     proposals: Proposals,
@@ -120,6 +124,7 @@ impl Node {
             hanging: Hanging::new(config.election),
             full_disk: FullDisk::new(config.election),
             stalled_machine: StalledMachine::new(config.election),
+            unstable_leaders: UnstableLeaders::new(config.election),
             appends: Appends::new(config.frame_bytes),
             applier,
             proposals: Proposals::new(&config),
@@ -427,6 +432,7 @@ impl Node {
         while self.raft.has_effects() {
             let mut effects = std::mem::take(&mut self.core_effects);
             self.raft.take_effects_into(&mut effects);
+            self.note_leader();
             self.take_core_effects(&mut effects);
             self.core_effects = effects;
             self.hanging.update(self.now, &self.raft);
@@ -564,6 +570,14 @@ impl Node {
         }
     }
 
+    /// A member of high priority that cannot keep leadership lets the others campaign first.
+    fn note_leader(&mut self) {
+        self.unstable_leaders.update(self.now, &self.raft);
+        let is_paused = self.config.priority == Priority::High
+            && self.unstable_leaders.is_paused(self.now, self.raft.id());
+        self.timers.campaign_last(is_paused);
+    }
+
     /// A leader notes which entries others have made durable before its own disk.
     fn compare_disks(&mut self) {
         if self.writes.are_in_flight()
@@ -575,12 +589,20 @@ impl Node {
 
     fn on_peer(&mut self, from: NodeId, message: PeerMessage) {
         match message {
-            PeerMessage::Raft(message) => {
+            PeerMessage::Raft(mut message) => {
                 if self
                     .stalled_machine
                     .yields_to(self.now, &self.raft, from, &message)
                 {
                     self.out.inputs.push(Input::Transfer(Some(from)));
+                }
+                if let Body::HeartbeatResponse { priority, .. } = &mut message.body
+                    && *priority > self.config.priority
+                    && !self.must_not_lead()
+                    && self.unstable_leaders.is_paused(self.now, from)
+                {
+                    reached!("node.unstable_leader.is_not_preferred");
+                    *priority = self.config.priority;
                 }
                 // The entries would have no bodies. No correct peer sends that.
                 reached!(

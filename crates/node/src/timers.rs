@@ -26,6 +26,8 @@ pub(crate) struct Timers {
     election: Nanos,
     fast_step: Nanos,
     priority: Priority,
+    /// Whether the election timeout is that of a low priority, whatever the priority is.
+    campaigns_last: bool,
     random: u64,
     /// No timer runs out, but `due` still says which ones are set.
     is_suspended: bool,
@@ -41,6 +43,7 @@ impl Timers {
             election: config.election,
             fast_step: (config.election / FAST_ELECTION.0).clamp(1, FAST_ELECTION.1),
             priority: config.priority,
+            campaigns_last: false,
             random: config.seed,
             is_suspended: false,
             stretch: 1,
@@ -120,11 +123,21 @@ impl Timers {
         self.priority = priority;
     }
 
+    /// Overrides the priority with the lowest, or ends that.
+    pub(crate) fn campaign_last(&mut self, campaigns_last: bool) {
+        self.campaigns_last = campaigns_last;
+    }
+
     /// Draws from [T, 2T) (§3.4). A high priority draws from the first half, and a low priority adds half a
     /// timeout. So the priority affects who campaigns first, but never a vote.
     fn draw_election(&mut self) -> Nanos {
         let half = self.election / 2;
-        let (from, width) = match self.priority {
+        let priority = if self.campaigns_last {
+            Priority::Low
+        } else {
+            self.priority
+        };
+        let (from, width) = match priority {
             Priority::High => (self.election, half),
             Priority::Normal => (self.election, self.election),
             Priority::Low => (self.election + half, self.election),

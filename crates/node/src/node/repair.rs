@@ -382,8 +382,13 @@ impl Node {
         }
     }
 
+    /// Whether any other voter is a better leader.
+    pub(super) fn must_not_lead(&self) -> bool {
+        self.avoids_leading || self.repairs.is_repairing
+    }
+
     pub(super) fn update_priority(&mut self) {
-        let priority = if self.avoids_leading || self.repairs.is_repairing {
+        let priority = if self.must_not_lead() {
             Priority::Low
         } else {
             self.config.priority

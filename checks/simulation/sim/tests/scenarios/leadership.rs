@@ -36,6 +36,38 @@ fn the_member_of_the_highest_priority_comes_to_lead_and_stays() {
     }
 }
 
+#[test]
+fn a_preferred_member_that_keeps_losing_leadership_waits_ever_longer() {
+    for seed in 0..SEEDS {
+        let mut scenario = Scenario::new(3, seed);
+        let (high, election) = (NodeId(1 + seed % 3), scenario.election());
+        scenario.prefer(high, Priority::High);
+        // Returns how long the member stays a healthy follower, in election timeouts.
+        let depose = |scenario: &mut Scenario, leads_for: u64| {
+            scenario
+                .until(20 * election, "leader by priority", |it| it.leads(high))
+                .unwrap();
+            scenario.run(leads_for * election).unwrap();
+            scenario.cut(&scenario.links_of(high));
+            scenario.run(4 * election).unwrap();
+            scenario.await_successor(high, 10 * election).unwrap();
+            scenario.mend();
+            let healed = scenario.now();
+            scenario
+                .until(100 * election, "return", |it| it.leads(high))
+                .unwrap();
+            (scenario.now() - healed) / election
+        };
+        let pauses = [2, 2, 2, 2, 310, 2].map(|leads_for| depose(&mut scenario, leads_for));
+        assert!(
+            pauses[..4].is_sorted() && pauses[3] > 50,
+            "seed {seed}: {pauses:?}"
+        );
+        assert!(pauses[4] < 5 && pauses[5] < 12, "seed {seed}: {pauses:?}");
+        scenario.finish().unwrap();
+    }
+}
+
 /// Cuts off a leader whose clock has this error, and sends it reads while the other nodes go on.
 fn lonely_leader(seed: u64, drift: i64) -> Result<u64, Failure> {
     let mut scenario = Scenario::with(3, seed, |params| {
