@@ -1,6 +1,6 @@
 //! Automatic compaction, as in etcd: removes the history that is older than some time, or more than some
 //! number of revisions back. Every member samples the revision, so that a new leader can go on; only the
-//! leader compacts.
+//! leader compacts. The journal has the times of the revisions from before a member's start.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,21 +63,26 @@ impl Schedule {
         }
     }
 
-    /// Takes a sample. Returns the revision up to which to compact, if a compaction is due.
-    fn look(&mut self, revision: i64) -> Option<i64> {
+    /// Takes a sample. Returns the revision up to which to compact, if a compaction is due. Until the samples span
+    /// the retention, that is `expired_before_start`.
+    fn look(&mut self, revision: i64, expired_before_start: Option<i64>) -> Option<i64> {
         let target = match self.retention {
             Retention::Revisions(kept) => revision - kept,
             Retention::Time(time) => {
                 let kept = time.as_millis().div_ceil(self.interval().as_millis());
                 self.seen.push_back(revision);
                 self.since = self.since.saturating_add(1);
-                if self.seen.len() as u128 <= kept || self.since < LOOKS {
+                if self.since < LOOKS {
                     return None;
                 }
                 while self.seen.len() as u128 > kept + 1 {
                     self.seen.pop_front();
                 }
-                self.seen[0]
+                if self.seen.len() as u128 > kept {
+                    self.seen[0]
+                } else {
+                    expired_before_start?
+                }
             }
         };
         (target > self.last).then_some(target)
@@ -113,7 +118,12 @@ impl Compactor<'_> {
     /// Takes a sample, and returns the revision to compact if that is due.
     async fn sample(&mut self) -> Option<i64> {
         let revision = self.cluster.node().local(|machine| machine.kv().revision()).await;
-        self.schedule.look(revision.ok()?)
+        let journal = &self.cluster.records.journal;
+        let expired = match self.schedule.retention {
+            Retention::Time(time) => journal.expired_before_start(time, self.schedule.interval()),
+            Retention::Revisions(_) => None,
+        };
+        self.schedule.look(revision.ok()?, expired)
     }
 }
 
@@ -168,6 +178,7 @@ impl LeaderJob for Compactor<'_> {
 #[cfg(test)]
 mod tests {
     use quorate_kv::consul::Verb;
+    use quorate_kv::keyspace::Keyspace;
 
     use super::*;
     use crate::cluster::tests::*;
@@ -179,7 +190,7 @@ mod tests {
         // A revision for each look: after 20 looks two hours have passed.
         let mut compacted = Vec::new();
         for revision in 1..=45 {
-            if let Some(target) = schedule.look(revision) {
+            if let Some(target) = schedule.look(revision, None) {
                 schedule.compacted(target);
                 compacted.push((revision, target));
             }
@@ -191,18 +202,57 @@ mod tests {
     fn less_than_an_hour_is_kept_as_exactly() {
         let mut schedule = Schedule::new(Retention::Time(Duration::from_secs(60)));
         assert_eq!(schedule.interval(), Duration::from_secs(6));
-        let targets: Vec<_> = (1..=11).filter_map(|revision| schedule.look(revision)).collect();
+        let targets: Vec<_> = (1..=11)
+            .filter_map(|revision| schedule.look(revision, None))
+            .collect();
         assert_eq!(targets, [1]);
         // Nobody compacted, since this member does not lead. The next look is as good.
-        assert_eq!(schedule.look(12), Some(2));
+        assert_eq!(schedule.look(12, None), Some(2));
+    }
+
+    #[test]
+    fn every_keyspace_is_compacted_although_the_member_never_runs_for_a_whole_retention() {
+        simulate(async |machine| {
+            let (mut members, retention) = (Members::new(machine, 1), 20 * SECOND);
+            members.options.auto_compaction = Some(Retention::Time(retention));
+            members.options.consul_retention = retention;
+            let (mut members, mut written) = (members.ready().await, Vec::new());
+            for _ in 0..6 {
+                let revision = members.consul(Verb::Set, "key").await;
+                written.push((tokio::time::Instant::now(), revision));
+                tokio::time::sleep(retention / 2).await;
+                members.stop(1).await;
+                members = members.ready().await;
+            }
+            let kv = members[1].own_store().kv.read();
+            for compacted in [kv.compacted_revision(), kv.horizons().of(Keyspace::Consul)] {
+                for (at, revision) in &written {
+                    let (age, is_compacted) = (at.elapsed(), *revision <= compacted);
+                    assert!(
+                        if is_compacted {
+                            age >= retention
+                        } else {
+                            age < 2 * retention
+                        },
+                        "{age:?}"
+                    );
+                }
+            }
+        });
     }
 
     #[test]
     fn so_many_revisions_are_kept() {
         let mut schedule = Schedule::new(Retention::Revisions(1000));
-        assert_eq!((schedule.look(900), schedule.look(1500)), (None, Some(500)));
+        assert_eq!(
+            (schedule.look(900, None), schedule.look(1500, None)),
+            (None, Some(500))
+        );
         schedule.compacted(500);
-        assert_eq!((schedule.look(1500), schedule.look(1501)), (None, Some(501)));
+        assert_eq!(
+            (schedule.look(1500, None), schedule.look(1501, None)),
+            (None, Some(501))
+        );
     }
 
     #[test]

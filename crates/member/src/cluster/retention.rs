@@ -119,7 +119,10 @@ impl Compactor<'_> {
                 written: written[at],
             };
             let compacted = horizons.of(keyspace);
+            let journal = &self.cluster.records.journal;
+            let expired = journal.expired_before_start(retentions[at], retentions[at] / 10);
             let due = self.schedules[at].due(now, compacted, retentions[at], max_bytes);
+            let due = due.max(expired.filter(|expired| *expired > compacted));
             Some((
                 keyspace,
                 due.max((self.shared > compacted).then_some(self.shared))?,

@@ -11,6 +11,7 @@ pub(crate) mod cause;
 mod deletions;
 mod file;
 mod log;
+mod outline;
 mod recorder;
 
 use std::io;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use quorate_admin::Millis;
 use quorate_base::Disk;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::{Common, now_millis};
 use block::Stamp;
@@ -45,6 +47,8 @@ pub struct Journal {
     current_at: AtomicU64,
     /// The data directory. Its path may come to name another directory while the member runs.
     disk: OnceLock<Arc<dyn Disk>>,
+    /// When the saved records were found to describe this history, by both clocks.
+    restored_at: OnceLock<(Instant, Millis)>,
 }
 
 impl Journal {
@@ -109,6 +113,18 @@ impl Journal {
     pub fn revision_at(&self, time: Millis) -> Option<i64> {
         let log = self.log().clone();
         log.revision_at(time)
+    }
+
+    /// The last revision that is older than `retention`, for a member that has not yet run that long. The result advances
+    /// once in each `step`. The time of day counts only for the time before the start, so setting the clock later has no effect.
+    pub fn expired_before_start(&self, retention: Duration, step: Duration) -> Option<i64> {
+        let (restored, time) = self.restored_at.get()?;
+        let uptime = restored.elapsed().as_millis();
+        let before_start = retention
+            .as_millis()
+            .checked_sub(uptime - uptime % step.as_millis().max(1))?;
+        let before_start = Millis::try_from(before_start).ok().filter(|it| *it > 0)?;
+        self.log().committed_by(time.checked_sub(before_start)?)
     }
 
     /// Puts the saved records before those in memory. For a replayed revision, the saved record counts.
@@ -186,6 +202,8 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
         }
     }
 
+    journal.restored_at.get_or_init(|| (Instant::now(), now_millis()));
+
     let mut is_failing = false;
     loop {
         let is_stopping = tokio::time::timeout(SAVE_INTERVAL, common.stopping())
@@ -200,7 +218,7 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
             let last = log.last();
             let append = move |files: &Files| {
                 files.append(&log, saved, index)?;
-                files.append_notes(&notes, index)
+                files.append_notes(&log, &notes, index)
             };
             let appended = on_disk(common, &files, append).await;
             match &appended {

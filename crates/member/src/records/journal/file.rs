@@ -1,5 +1,6 @@
 //! The journal on disk. Frames are appended to `journal`, which replaces `journal.old` when it is full. Nothing
-//! is synced: a crash may tear the last frames, and then only their times are lost.
+//! is synced: a crash may tear the last frames, and then only their times are lost. A new `journal` begins with an
+//! [outline](super::outline) of all earlier revisions, which takes effect when the older file is gone.
 //!
 //! | Bytes | Field (numbers are little-endian) |
 //! | --- | --- |
@@ -11,6 +12,7 @@
 //! | length | The records, encoded as a [block](super::block), or [notes on deletes](super::deletions) |
 //! | 8 | The start of the SHA-256 of all preceding fields |
 
+use std::borrow::Cow;
 use std::io::{self, ErrorKind};
 use std::sync::Arc;
 
@@ -97,15 +99,23 @@ impl Files {
             let mut unsaved = Block::new(block.after.max(saved));
             let records = block.records().filter(|record| record.last > saved);
             records.for_each(|record| unsaved.push(record));
-            self.write(&self.frame(unsaved.after, &unsaved.bytes, index))?;
+            let outline = || self.outline(log, unsaved.after, index);
+            self.write(&self.frame(unsaved.after, &unsaved.bytes, index), outline)?;
         }
         Ok(())
     }
 
-    /// Appends notes that are in the order of their revisions.
-    pub fn append_notes(&self, notes: &[Note], index: u64) -> io::Result<()> {
+    /// Appends notes that are in the order of their revisions. All of `log` has been appended.
+    pub fn append_notes(&self, log: &Log, notes: &[Note], index: u64) -> io::Result<()> {
+        let outline = || self.outline(log, log.last(), index);
         let mut frames = notes.chunks(NOTES_PER_FRAME);
-        frames.try_for_each(|notes| self.write(&self.frame(0, &deletions::encode(notes), index)))
+        frames.try_for_each(|notes| self.write(&self.frame(0, &deletions::encode(notes), index), outline))
+    }
+
+    fn outline(&self, log: &Log, last: i64, index: u64) -> Vec<u8> {
+        let mut block = Block::new(0);
+        log.outline(last).records().for_each(|record| block.push(record));
+        self.frame(0, &block.bytes, index)
     }
 
     fn frame(&self, after: i64, records: &[u8], index: u64) -> Vec<u8> {
@@ -121,15 +131,16 @@ impl Files {
         frame
     }
 
-    fn write(&self, frame: &[u8]) -> io::Result<()> {
+    fn write(&self, frame: &[u8], outline: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
         let mut file = self.disk.open(CURRENT, true)?;
-        let mut length = file.len()?;
+        let (mut length, mut frames) = (file.len()?, Cow::from(frame));
         if length + frame.len() as u64 > MAX_FILE_BYTES {
+            frames = [&outline(), frame].concat().into();
             self.disk.rename(CURRENT, PREVIOUS)?;
             (file, length) = (self.disk.open(CURRENT, true)?, 0);
         }
         // A partial frame would hide all later ones.
-        file.write_at(length, frame)
+        file.write_at(length, &frames)
             .or_else(|error| file.set_len(length).and(Err(error)))
     }
 }
@@ -191,6 +202,29 @@ mod tests {
     }
 
     #[test]
+    fn the_age_of_old_revisions_outlives_their_files_and_restarts() {
+        const MINUTE: u64 = 60_000;
+        let (_dir, files) = files("journal-outline");
+        // One revision per second. Each restart follows 2 MB of records.
+        for _ in 0..8 {
+            let (mut log, _) = files.load(u64::MAX).expect("loaded");
+            let saved = log.last();
+            for last in saved + 1..=saved + 8000 {
+                let (time, late, user) = (last as u64 * 1000, None, format!("{last:250}"));
+                let (stamp, user) = (Stamp { time, late }, user.as_bytes());
+                log.push(last - 1, Record { last, stamp, user });
+            }
+            files.append(&log, saved, 1).expect("written");
+        }
+        let (log, _) = files.load(u64::MAX).expect("loaded");
+        assert_eq!(log.revision_at(60 * MINUTE), None, "the record is gone");
+        for time in (1..1000).map(|minute| minute * MINUTE) {
+            let age = time.checked_sub(log.committed_by(time).expect("a revision") as u64 * 1000);
+            assert!(age.is_some_and(|age| age <= 10 * MINUTE), "{age:?} at {time}");
+        }
+    }
+
+    #[test]
     fn damage_loses_only_the_frames_from_there_on() {
         let (dir, files) = files("journal-damage");
         save(&files, 1..=3, b"u");
@@ -236,7 +270,7 @@ mod tests {
             client: "10.0.0.1".parse().ok(),
             ..Note::default()
         };
-        files.append_notes(&[note], 12).expect("written");
+        files.append_notes(&Log::default(), &[note], 12).expect("written");
         save(&files, 7..=7, b"new");
         let (log, deletions) = files.load(12).expect("loaded");
         let records = log

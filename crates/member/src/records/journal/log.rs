@@ -1,4 +1,4 @@
-//! The journal in memory: blocks in the order of their revisions, of which the oldest are dropped.
+//! The journal in memory: blocks in the order of their revisions, of which the oldest are reduced to an [`Outline`].
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_admin::Millis;
 
 use super::block::{Block, Record, Stamp};
+use super::outline::Outline;
 
 /// About 4 MiB, or 1.4 million records.
 const MAX_BLOCKS: usize = 1024;
@@ -13,6 +14,7 @@ const MAX_BLOCKS: usize = 1024;
 /// See the module. A clone shares the full blocks, so readers decode them without holding a lock.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Log {
+    dropped: Arc<Outline>,
     full: VecDeque<Arc<Block>>,
     open: Option<Block>,
 }
@@ -32,8 +34,10 @@ impl Log {
         if open.is_full() {
             open.seal();
             let full = std::mem::replace(open, Block::new(open.last));
-            if self.full.len() == MAX_BLOCKS {
-                self.full.pop_front();
+            if self.full.len() == MAX_BLOCKS
+                && let Some(oldest) = self.full.pop_front()
+            {
+                Arc::make_mut(&mut self.dropped).extend(oldest.records());
             }
             self.full.push_back(Arc::new(full));
         }
@@ -70,6 +74,26 @@ impl Log {
             Some(block) => has(block).then(|| block.clone()),
             None => self.open.as_ref().filter(|open| has(open)).cloned().map(Arc::new),
         }
+    }
+
+    /// An outline of all revisions up to `last`, including those whose records were dropped.
+    pub fn outline(&self, last: i64) -> Outline {
+        let mut outline = Outline::clone(&self.dropped);
+        outline.extend(
+            self.blocks()
+                .flat_map(Block::records)
+                .take_while(|it| it.last <= last),
+        );
+        outline
+    }
+
+    /// The last revision that is known to have been committed at or before `time`.
+    pub fn committed_by(&self, time: Millis) -> Option<i64> {
+        let is_due = |record: &Record<'_>| record.stamp.time <= time;
+        let block = self.blocks().take_while(|block| block.min_time <= time).last();
+        let exact = block.and_then(|block| block.records().take_while(is_due).last());
+        let last = exact.or_else(|| self.dropped.records().take_while(is_due).last());
+        last.map(|record| record.last)
     }
 
     /// The last revision whose time is at or before `time`. `None` if that is not known.
@@ -134,6 +158,7 @@ mod tests {
         }
         assert_eq!(log.blocks().count(), MAX_BLOCKS + 1);
         assert!(log.block_of(1).is_none() && log.revision_at(1).is_none());
+        assert_eq!(log.committed_by(50_000), Some(1), "the outline remains");
         let first = log.blocks().next().expect("a block");
         assert!(count - first.after > 1_300_000, "the manual states this capacity");
         for revision in [first.after + 1, first.last, first.last + 1, count] {
