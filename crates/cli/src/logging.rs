@@ -1,13 +1,19 @@
 //! Writes the server's log: one line per event, as JSON like etcd's log or as text for people.
 //!
-//! The libraries only emit `tracing` events. This module decides level, format and destination.
+//! The libraries only emit `tracing` events. This module decides level and format. The thread that logs never waits for
+//! an [`output`]: each has a [`queue`] and a thread of its own.
 
+mod output;
+mod queue;
+mod rotation;
+
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
-use std::fs::OpenOptions;
-use std::io::{self, IsTerminal, Write};
-use std::sync::Mutex;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::panic::PanicHookInfo;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use chrono::{DateTime, SecondsFormat, Utc};
 use serde_json::{Map, Value};
@@ -19,6 +25,14 @@ use tracing_subscriber::layer::{Context, Layer, SubscriberExt};
 
 use crate::flags::{Program, Values};
 use crate::output::{readable, readable_json};
+use output::Output;
+use queue::Queue;
+use rotation::Rotation;
+
+/// How long the end of the process waits for the last lines.
+const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a panic waits for its message to be written, because the process may abort next.
+const PANIC_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The format of a line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,22 +53,71 @@ pub fn start(values: &Values) -> Result<(), String> {
         "warn" => LevelFilter::WARN,
         _ => LevelFilter::ERROR,
     };
-    let mut outputs = outputs(values.get("log-outputs"))?;
+    let rotation = Rotation::of(values)?;
+    let names = output_names(values.get("log-outputs"))?;
+    let open =
+        |name: &&str| Output::open(name, rotation).map_err(|error| format!("--log-outputs={name}: {error}"));
+    let outputs = names.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+    let is_rotated = outputs.iter().any(Output::is_rotated);
     let json = match values.program {
         Program::Quorate => Format::Json,
         Program::Etcd => Format::JsonWithCaller,
     };
-    let is_for_people = values.program == Program::Quorate && outputs.iter().all(|(_, terminal)| *terminal);
+    let is_for_people = values.program == Program::Quorate && outputs.iter().all(Output::is_terminal);
     let format = match values.get("log-format") {
         _ if !values.is_set("log-format") && is_for_people => Format::Console,
         "json" => json,
         _ => Format::Console,
     };
-    let lines = Lines {
-        format,
-        out: Mutex::new(outputs.drain(..).map(|(out, _)| out).collect()),
-    };
-    tracing::subscriber::set_global_default(subscriber(lines, level)).map_err(|error| error.to_string())
+    let stderr_at = names.iter().position(|name| *name == "stderr");
+    let lines =
+        Lines::start(format, outputs, stderr_at).map_err(|error| format!("cannot start the log: {error}"))?;
+    let stderr = lines.stderr.clone();
+    tracing::subscriber::set_global_default(subscriber(lines, level)).map_err(|error| error.to_string())?;
+    std::panic::set_hook(Box::new(move |panic| {
+        stderr.push(describe(panic).into());
+        stderr.flush(Instant::now() + PANIC_TIMEOUT);
+    }));
+    if rotation.is_some() && !is_rotated {
+        tracing::warn!("--enable-log-rotation has no effect, because --log-outputs names no regular file");
+    }
+    Ok(())
+}
+
+/// The standard library's message. Its own hook would wait for standard error without a limit.
+fn describe(panic: &PanicHookInfo<'_>) -> String {
+    let (thread, backtrace) = (std::thread::current(), Backtrace::capture());
+    let text = format!("thread '{}' {panic}\n", thread.name().unwrap_or("<unnamed>"));
+    match backtrace.status() {
+        BacktraceStatus::Captured => format!("{text}{backtrace}"),
+        _ => text,
+    }
+}
+
+/// Returns `None` if logging has not been started.
+fn with_lines<T>(look: impl Fn(&Lines) -> T) -> Option<T> {
+    tracing::dispatcher::get_default(|dispatch| dispatch.downcast_ref().map(&look))
+}
+
+/// Prints a line on standard error. While logging runs, the line follows those that are queued, and this does not wait.
+pub fn print_error(text: &str) {
+    if with_lines(|lines| lines.stderr.push(format!("{text}\n").into())).is_none() {
+        eprintln!("{text}");
+    }
+}
+
+/// Waits a short time for the queued lines to be written. Call this before the process ends.
+pub fn flush() {
+    let deadline = Instant::now() + EXIT_TIMEOUT;
+    with_lines(|lines| {
+        let queues = lines.queues.iter().chain([&lines.stderr]);
+        queues.for_each(|queue| queue.flush(deadline));
+    });
+}
+
+/// Counts the lines that an output has not received.
+pub fn dropped_lines() -> Arc<AtomicU64> {
+    with_lines(|lines| lines.dropped.clone()).unwrap_or_default()
 }
 
 /// Spans are disabled. Lines do not show them, and entering one costs time on the path of every request.
@@ -65,54 +128,69 @@ fn subscriber(lines: Lines, level: LevelFilter) -> impl Subscriber + Send + Sync
         .with(filter.with_max_level_hint(level))
 }
 
-/// Something to write to, and whether it is a terminal.
-type Output = (Box<dyn Write + Send>, bool);
-
-/// Opens everything that `--log-outputs` names.
-fn outputs(names: &str) -> Result<Vec<Output>, String> {
+/// The distinct outputs in `--log-outputs`.
+fn output_names(names: &str) -> Result<BTreeSet<&str>, String> {
     // These mean standard error, which systemd passes on to its journal. Each line should be there once.
     let one_name = |name| match name {
-        "default" | "systemd/journal" => "stderr",
-        name => name,
-    };
-    let names: BTreeSet<&str> = names.split(',').map(str::trim).map(one_name).collect();
-    names.into_iter().map(output).collect()
-}
-
-fn output(name: &str) -> Result<Output, String> {
-    match name {
-        "stderr" => Ok((Box::new(io::stderr()), io::stderr().is_terminal())),
-        "stdout" => Ok((Box::new(io::stdout()), io::stdout().is_terminal())),
+        "default" | "systemd/journal" => Ok("stderr"),
         "" => Err("--log-outputs must not be empty".to_owned()),
-        path => {
-            let file = OpenOptions::new().create(true).append(true).open(path);
-            let file = file.map_err(|error| format!("--log-outputs={path}: {error}"))?;
-            Ok((Box::new(file), false))
-        }
-    }
+        name => Ok(name),
+    };
+    names.split(',').map(str::trim).map(one_name).collect()
 }
 
 struct Lines {
     format: Format,
-    out: Mutex<Vec<Box<dyn Write + Send>>>,
+    queues: Vec<Arc<Queue>>,
+    /// Panics and the final error go here, even if the log does not.
+    stderr: Arc<Queue>,
+    dropped: Arc<AtomicU64>,
+}
+
+impl Lines {
+    /// `stderr_at` is the position of standard error among the outputs.
+    fn start(format: Format, outputs: Vec<Output>, stderr_at: Option<usize>) -> std::io::Result<Lines> {
+        let dropped = Arc::<AtomicU64>::default();
+        let notice = move |count: u64, cause: String| {
+            let fields = Fields {
+                message: "log lines were dropped".to_owned(),
+                rest: Map::from_iter([
+                    ("count".to_owned(), count.into()),
+                    ("cause".to_owned(), cause.into()),
+                ]),
+            };
+            line(format, now(), Level::WARN, &caller(file!(), line!()), fields)
+        };
+        let start = |output| Queue::start(output, notice, dropped.clone());
+        let queues = outputs.into_iter().map(start).collect::<Result<Vec<_>, _>>()?;
+        let stderr = match stderr_at {
+            Some(at) => queues[at].clone(),
+            None => start(Output::open("stderr", None)?)?,
+        };
+        Ok(Lines {
+            format,
+            queues,
+            stderr,
+            dropped,
+        })
+    }
+}
+
+fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 impl<S: Subscriber> Layer<S> for Lines {
     fn on_event(&self, event: &Event<'_>, _: Context<'_, S>) {
         let mut fields = Fields::default();
         event.record(&mut fields);
-        let at = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         let metadata = event.metadata();
         let caller = caller(
             metadata.file().unwrap_or_default(),
             metadata.line().unwrap_or_default(),
         );
-        let line = line(self.format, at, *metadata.level(), &caller, fields);
-        // The server keeps serving when its log cannot be written.
-        let Ok(mut outputs) = self.out.lock() else { return };
-        for out in outputs.iter_mut() {
-            let _ = out.write_all(line.as_bytes()).and_then(|()| out.flush());
-        }
+        let line = Arc::<str>::from(line(self.format, now(), *metadata.level(), &caller, fields));
+        self.queues.iter().for_each(|queue| queue.push(line.clone()));
     }
 }
 
@@ -277,11 +355,11 @@ mod tests {
 
     #[test]
     fn spans_are_disabled_and_events_are_filtered_by_level() {
-        let (mut written, out) = io::pipe().unwrap();
-        let lines = Lines {
-            format: Format::Console,
-            out: Mutex::new(vec![Box::new(out)]),
-        };
+        let dir = quorate_testkit::TempDir::new();
+        let path = dir.path().join("log");
+        let output = Output::open(path.to_str().unwrap(), None).unwrap();
+        let lines = Lines::start(Format::Console, vec![output], None).unwrap();
+        let queue = lines.queues[0].clone();
         tracing::subscriber::with_default(subscriber(lines, LevelFilter::INFO), || {
             let span = tracing::error_span!("node", id = 1);
             assert!(span.is_disabled());
@@ -289,8 +367,9 @@ mod tests {
             tracing::debug!("hidden");
             tracing::info!(term = 2, "shown");
         });
-        let mut line = String::new();
-        io::BufRead::read_line(&mut io::BufReader::new(&mut written), &mut line).unwrap();
+        queue.flush(Instant::now() + Duration::from_secs(120));
+        let line = std::fs::read_to_string(path).unwrap();
+        assert_eq!(line.lines().count(), 1, "{line}");
         assert!(line.ends_with("\tinfo\tshown\tterm=2\n"), "{line}");
     }
 
@@ -300,7 +379,7 @@ mod tests {
             let values = Values::parse([format!("--log-level={level}")], []);
             assert!(values.is_ok(), "{level}");
         }
-        let outputs = outputs("default,systemd/journal,stderr");
+        let outputs = output_names("default,systemd/journal,stderr");
         assert!(outputs.is_ok_and(|outputs| outputs.len() == 1), "standard error");
     }
 

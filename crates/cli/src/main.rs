@@ -70,7 +70,7 @@ fn main() -> ExitCode {
             .unwrap_or_else(|error| mistyped(&error))
             .command),
     };
-    match result {
+    let code = match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {
             if !failure.message.is_empty() {
@@ -78,7 +78,9 @@ fn main() -> ExitCode {
             }
             ExitCode::from(exit_code::of_failure(&failure))
         }
-    }
+    };
+    logging::flush();
+    code
 }
 
 /// Prints an error of the command line, or the help that was asked for, and ends the program.

@@ -51,10 +51,10 @@ pub fn decoded(value: &[u8], indent: &str) -> String {
 /// that a log has it on one line.
 pub fn report(text: &str) {
     let text = format!("quorate: {}", readable_lines(text.as_bytes()));
-    match width(&io::stderr()) {
-        Some(width) => eprintln!("{}", wrap::wrap_message(&text, width)),
-        None => eprintln!("{text}"),
-    }
+    crate::logging::print_error(&match width(&io::stderr()) {
+        Some(width) => wrap::wrap_message(&text, width),
+        None => text,
+    });
 }
 
 /// Prints JSON text and a line break.

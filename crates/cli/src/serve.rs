@@ -351,6 +351,7 @@ impl Process<'_> {
     fn options(&self) -> ServerOptions {
         let (settings, values) = (&self.settings, self.values);
         let mut options = ServerOptions::default();
+        options.dropped_log_lines = logging::dropped_lines();
         options.memory_limit = settings.memory_limit;
         options.finalize_after = settings.finalize_after;
         [options.zookeeper_retention, options.consul_retention] = settings.retentions;

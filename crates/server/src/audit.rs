@@ -4,7 +4,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -12,13 +12,13 @@ use std::time::{Duration, Instant};
 
 use quorate_replica::audit::AuditLog;
 
+use crate::rotation::was_rotated;
+
 /// Requests do not wake the thread. It looks for lines this often.
 const POLL: Duration = Duration::from_millis(20);
 const SYNC_INTERVAL: Duration = Duration::from_secs(1);
 /// How long the end of the process waits for the last lines.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
-/// logrotate's `create` follows its rename within this time, and fails if it finds a file there.
-const ROTATION: Duration = Duration::from_millis(100);
 /// Linux does not interleave writes of up to this size with those of others to the same pipe.
 const PIPE_BUF: usize = 4096;
 
@@ -183,11 +183,8 @@ impl Output {
         let Some(path) = &self.path else {
             return Ok(());
         };
-        let open = self.file.metadata()?;
-        match path.metadata() {
-            Ok(named) if (named.dev(), named.ino()) == (open.dev(), open.ino()) => return Ok(()),
-            Ok(_) => {}
-            Err(_) => std::thread::sleep(ROTATION),
+        if !was_rotated(path, &self.file)? {
+            return Ok(());
         }
         let next = Output::open(Some(path))?;
         self.sync()?;

@@ -195,6 +195,8 @@ pub struct ServerOptions {
     pub witness_credentials: quorate_backup::witness::Credentials,
     /// The queue of an [`AuditWriter`](crate::AuditWriter). `None`: there is no audit log.
     pub audit_log: Option<Arc<quorate_replica::audit::AuditLog>>,
+    /// The number of lines that the program's own log has dropped, for the metrics.
+    pub dropped_log_lines: Arc<std::sync::atomic::AtomicU64>,
     /// Lowers the sizes of all caches, buffers and thresholds, for tests.
     #[doc(hidden)]
     pub shrink: quorate_base::Shrink,
@@ -220,6 +222,7 @@ impl Default for ServerOptions {
             repair: replica.repair,
             initial_witness: None,
             audit_log: None,
+            dropped_log_lines: Arc::default(),
             witness_credentials: Default::default(),
             shrink: replica.shrink,
             disk: None,

@@ -21,6 +21,7 @@ mod http;
 mod listener;
 mod open_files;
 pub mod root_password;
+mod rotation;
 pub mod server;
 mod sockets;
 mod supervised;
@@ -43,6 +44,8 @@ pub use quorate_replica::{
     machine, recover,
 };
 pub use quorate_zookeeper::Options as ZooKeeperOptions;
+#[doc(hidden)]
+pub use rotation::was_rotated;
 pub use server::{EndError, ServeError, Server, serve, start, start_with};
 pub use sockets::{listen, listen_for_clients};
 pub use supervised::{Hooks, supervise};

@@ -46,6 +46,7 @@ pub(super) async fn shutdown_requested(mut signals: Signals, parent: Option<ones
     tokio::spawn(async move {
         let name = signals.next().await;
         tracing::warn!(signal = name, "exiting immediately");
+        crate::logging::flush();
         std::process::exit(1);
     });
 }

@@ -284,8 +284,25 @@ impl Server {
             .flatten()
     }
 
-    /// The whole log.
+    /// Whether a thread of the log has lines to write. One that has none sleeps.
+    fn is_logging(&self) -> bool {
+        let threads = self
+            .child
+            .iter()
+            .flat_map(|child| fs::read_dir(format!("/proc/{}/task", child.id())));
+        let mut states = threads
+            .flatten()
+            .flatten()
+            .flat_map(|it| fs::read_to_string(it.path().join("stat")));
+        states.any(|state| state.contains("(quorate-log) R") || state.contains("(quorate-log) D"))
+    }
+
+    /// The whole log, including the lines that the server has queued by now.
     pub fn log_text(&self) -> String {
+        let deadline = Instant::now() + WAIT_LIMIT;
+        while self.is_logging() && Instant::now() < deadline {
+            std::thread::sleep(Duration::from_millis(1));
+        }
         fs::read_to_string(&self.log).unwrap_or_default()
     }
 }

@@ -47,6 +47,13 @@ pub(super) async fn render(ctx: &Context) -> String {
         "Times requests waited long for earlier entries to be applied.",
         metrics.apply_stalls.get(),
     );
+    page.counter(
+        "quorate_log_dropped_lines_total",
+        "Lines that the server's log has dropped because its output was too slow or full.",
+        ctx.options
+            .dropped_log_lines
+            .load(std::sync::atomic::Ordering::Relaxed),
+    );
     page.etcd_disk_and_network(metrics, &status);
     ctx.round_trips.render(&mut page);
     ctx.health_checks.render(&mut page);
