@@ -12,6 +12,7 @@ mod http2;
 pub(crate) mod metrics;
 mod origins;
 mod parked;
+pub(crate) mod peer_port;
 mod probes;
 pub(crate) mod recent;
 mod socket_turns;

@@ -23,7 +23,7 @@ use crate::client_threads::Runtimes;
 use crate::config::{Address, Port, ServerConfig, ServerOptions, Serves};
 use crate::dns::{self, DnsHandler};
 use crate::http::metrics::round_trips;
-use crate::http::{Context, HttpHandler, recent};
+use crate::http::{Context, HttpHandler, peer_port, recent};
 use crate::listener::{self, ConnectionHandler, Connections, Listener, Protocol, Worker};
 use crate::open_files::{max_connections, max_probes, raise_descriptor_limit};
 use crate::sockets::Socket;
@@ -238,6 +238,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         socket_turns: Default::default(),
         scrape_turn: Arc::default(),
     });
+    peer_port::serve(&ctx);
     let measured = ctx.clone();
     running.spawn(supervise("round-trip metrics", move || {
         round_trips::measure(measured.clone())

@@ -245,7 +245,7 @@ async fn the_failures_of_clients_are_reported() {
     );
     until_found(&server, "clients", "info", "refused 1 request from web pages").await;
     let mut peer = TcpStream::connect(("127.0.0.1", server.peer_port)).unwrap();
-    peer.write_all(b"GET /version HTTP/1.1\r\nhost: a\r\n\r\n")
+    peer.write_all(b"GET /health HTTP/1.1\r\nhost: a\r\n\r\n")
         .unwrap();
     drop(peer);
     until_found(&server, "peers", "info", "on its peer port").await;

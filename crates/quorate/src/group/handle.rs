@@ -26,6 +26,7 @@ use crate::group::membership::{MemberChange, Membership};
 use crate::group::raft_state::RaftState;
 use crate::group::status::{PeerStatus, Role, Status};
 use crate::groups::budget::{Reservation, Share};
+use crate::host::peer::http::PeerHttp;
 use crate::host::peer::requests::{PeerRequest, PeerRequests};
 use crate::host::work::Reports;
 use crate::metrics::Metrics;
@@ -59,6 +60,7 @@ pub(crate) struct Shared<S: StateMachine> {
     /// The ID of a learner's last leader while that connects with another data directory, or 0.
     pub wiped_leader: AtomicU64,
     pub witness: WitnessState,
+    pub peer_http: OnceLock<PeerHttp>,
     /// `None` for group 0.
     pub hosting: Option<Hosting>,
 }
@@ -118,6 +120,7 @@ impl<S: StateMachine> Shared<S> {
             is_supervised: watch::Sender::default(),
             wiped_leader: AtomicU64::new(0),
             witness: WitnessState::default(),
+            peer_http: OnceLock::new(),
             hosting,
         })
     }

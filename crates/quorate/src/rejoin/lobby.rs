@@ -114,7 +114,7 @@ impl Shared {
 
     async fn reply(self: Arc<Self>, mut stream: Box<dyn Stream>, mut place: Place) {
         let read = quorate_env::select! {
-            read = read_greeting(&mut stream) => read,
+            read = read_greeting(&mut stream, Vec::new()) => read,
             () = place.lost() => return,
         };
         drop(place);

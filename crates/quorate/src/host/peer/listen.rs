@@ -25,6 +25,7 @@ use tracing::Instrument;
 
 use super::admission::LocalNode;
 use super::frame::{Arrived, FrameError, Pace, ReadBuffer};
+use super::http::{self, PeerHttp};
 use super::inquire::why_gone;
 use super::known_peers::KnownPeersFile;
 use super::links::{Links, Myself};
@@ -90,6 +91,8 @@ enum Greeted {
     Applicant(Hello, Question),
     /// The dialler has got the membership.
     Answered,
+    /// An HTTP request, of which one byte has been read.
+    Http(PeerHttp, Place),
 }
 
 /// A connection. `boot` says in which start of the dialler it was made.
@@ -147,6 +150,18 @@ impl Listener {
                 return;
             }
             Ok(Ok(Greeted::Answered)) => return,
+            Ok(Ok(Greeted::Http(serve, mut place))) => {
+                tokio::select! {
+                    biased;
+                    served = timeout(TIMEOUT, serve(http::rewound(stream))) => {
+                        if let Err(error) = served.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+                            self.complain(address, &error.to_string());
+                        }
+                    }
+                    () = place.lost() => {}
+                }
+                return;
+            }
             Ok(Err(why)) => return self.complain(address, &why),
             Err(_) => return self.complain(address, "the handshake timed out"),
         };
@@ -223,10 +238,21 @@ impl Listener {
     /// Reads the greeting and answers it. An error is the reason of a refusal, which the dialler has as well.
     async fn greet(&self, stream: &mut Box<dyn Stream>, mut place: Place) -> Result<Greeted, String> {
         let gone = |error| why_gone(&error, "it closed the connection during the handshake");
+        let crowded_out = || "too many connections are waiting for a handshake".to_owned();
+        let first = tokio::select! {
+            biased;
+            read = stream.read_u8() => read.map_err(gone)?,
+            () = place.lost() => return Err(crowded_out()),
+        };
+        if first == http::FIRST_BYTE
+            && let Some(serve) = self.node.http()
+        {
+            return Ok(Greeted::Http(serve, place));
+        }
         let (mut hello, history) = tokio::select! {
             biased;
-            read = read_greeting(stream) => read.map_err(gone)?,
-            () = place.lost() => return Err("too many connections are waiting for a handshake".to_owned()),
+            read = read_greeting(stream, vec![first]) => read.map_err(gone)?,
+            () = place.lost() => return Err(crowded_out()),
         };
         drop(place);
         let kind = hello
@@ -421,11 +447,11 @@ impl Listener {
     }
 }
 
-/// Reads a greeting, and the history in it. The inner error is a refusal.
+/// Reads a greeting that begins with `bytes`, and the history in it. The inner error is a refusal.
 pub(crate) async fn read_greeting(
     stream: &mut Box<dyn Stream>,
+    mut bytes: Vec<u8>,
 ) -> io::Result<(Result<Hello, Refusal>, History)> {
-    let mut bytes = Vec::new();
     loop {
         let needs = match Hello::needs(&bytes) {
             Ok(needs) if needs == bytes.len() => {

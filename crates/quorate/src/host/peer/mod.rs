@@ -22,6 +22,7 @@ mod admission;
 mod certificates;
 mod dial;
 mod frame;
+pub(crate) mod http;
 pub(crate) mod inquire;
 mod known_peers;
 mod link;

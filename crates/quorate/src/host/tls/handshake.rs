@@ -4,25 +4,24 @@ use std::fmt;
 use std::future::Future;
 use std::io;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use rustls::pki_types::ServerName;
-use rustls::server::Acceptor;
+use rustls::server::{Acceptor, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio_rustls::server::TlsStream;
 use tokio_rustls::{LazyConfigAcceptor, TlsConnector};
 
 use super::TlsError;
-use super::config::{Configs, Stamp, TlsOptions};
-use super::flaws::Warnings;
+use super::config::{Configs, TlsOptions};
+use super::reload::Reloaded;
 use super::thread::Thread;
 use crate::host::pending_connections::PendingConnections;
+use crate::host::transport::Stream;
 
-/// The files are checked at most this often.
-const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The time limit for the handshake of an accepted connection.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The most handshakes that wait for an answer of the other side. Each takes about 30 KiB.
@@ -33,21 +32,10 @@ const MAX_UNANSWERED: usize = 1000;
 /// that begins later.
 pub struct Tls {
     options: TlsOptions,
-    current: Mutex<Current>,
+    current: Reloaded,
     thread: OnceLock<Thread>,
     /// The handshakes that wait for an answer of the other side.
     unanswered: Arc<PendingConnections>,
-    /// Outlives a reload of the files, which must not repeat the warnings.
-    warnings: Arc<Warnings>,
-}
-
-/// What the files held when they were last read.
-struct Current {
-    configs: Configs,
-    stamps: Vec<Stamp>,
-    checked: Instant,
-    /// Why files that have changed since cannot be used.
-    error: Option<String>,
 }
 
 impl fmt::Debug for Tls {
@@ -63,13 +51,7 @@ impl Tls {
     /// # Errors
     /// If a file cannot be used, or the options make no sense.
     pub fn new(options: TlsOptions) -> Result<Tls, TlsError> {
-        let warnings = Arc::default();
-        let current = Current {
-            stamps: options.stamps(),
-            configs: options.load(&warnings)?,
-            checked: Instant::now(),
-            error: None,
-        };
+        let current = Reloaded::start(&options)?;
         if options.admits_the_public() {
             tracing::warn!(
                 "no CA file is given, so any of the system's CAs can issue an accepted certificate"
@@ -77,10 +59,9 @@ impl Tls {
         }
         Ok(Tls {
             options,
-            current: Mutex::new(current),
+            current,
             thread: OnceLock::new(),
             unanswered: PendingConnections::new(MAX_UNANSWERED),
-            warnings,
         })
     }
 
@@ -88,30 +69,8 @@ impl Tls {
         &self.options
     }
 
-    /// The configurations in force, after a look at the files if the last one is old.
     fn configs(&self) -> Configs {
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
-        if current.checked.elapsed() >= CHECK_EVERY {
-            current.checked = Instant::now();
-            let stamps = self.options.stamps();
-            if stamps != current.stamps {
-                match self.options.load(&self.warnings) {
-                    Ok(configs) => {
-                        tracing::info!("reloaded the TLS certificates");
-                        (current.configs, current.stamps, current.error) = (configs, stamps, None);
-                    }
-                    // It is tried again: certificate and key may be replaced one after the other.
-                    Err(error) => {
-                        let error = error.to_string();
-                        if current.error.as_ref() != Some(&error) {
-                            tracing::error!(%error, "cannot reload the TLS certificates: the previous ones stay in use");
-                            current.error = Some(error);
-                        }
-                    }
-                }
-            }
-        }
-        current.configs.clone()
+        self.current.configs()
     }
 
     /// When the first certificate of this side expires, if it has one.
@@ -130,8 +89,26 @@ impl Tls {
     where
         T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
     {
+        self.accept_with(stream, |config| config)
+    }
+
+    /// Like [`accept`](Tls::accept). The peer port speaks only HTTP/1.1, but members offer only HTTP/2.
+    pub(super) fn accept_peer(&self, stream: Box<dyn Stream>) -> Handshake<Box<dyn Stream>> {
+        self.accept_with(stream, |config| {
+            let mut config = Arc::unwrap_or_clone(config);
+            config
+                .alpn_protocols
+                .sort_by_key(|protocol| protocol != b"http/1.1");
+            Arc::new(config)
+        })
+    }
+
+    fn accept_with<T>(&self, stream: T, adjust: fn(Arc<ServerConfig>) -> Arc<ServerConfig>) -> Handshake<T>
+    where
+        T: AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    {
         let (server, unanswered) = (self.configs().server, self.unanswered.clone());
-        let handshake = || async move {
+        let handshake = move || async move {
             let server = server.ok_or_else(|| io::Error::other("no server certificate is configured"))?;
             let mut place = unanswered.enter("");
             let accept = async {
@@ -139,7 +116,7 @@ impl Tls {
                 let begun = (&mut acceptor)
                     .await
                     .map_err(|error| (error, acceptor.take_io()))?;
-                let config = server.choose(&begun.client_hello());
+                let config = adjust(server.choose(&begun.client_hello()));
                 let accepted = begun.into_stream(config).into_fallible().await;
                 accepted.map_err(|(error, stream)| (error, Some(stream)))
             };

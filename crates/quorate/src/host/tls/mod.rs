@@ -31,6 +31,7 @@ mod handshake;
 mod names;
 mod policy;
 mod rejection;
+mod reload;
 mod syntax;
 mod system;
 mod thread;

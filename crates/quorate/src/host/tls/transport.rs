@@ -148,7 +148,7 @@ impl Transport for TlsTransport {
             };
             let Accepted { stream, from } = accepted;
             let stream = Box::new(Accepting {
-                state: State::Handshake(self.tls.accept(stream)),
+                state: State::Handshake(self.tls.accept_peer(stream)),
                 tls: self.tls.clone(),
             });
             Ok(Accepted { stream, from })
