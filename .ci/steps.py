@@ -14,7 +14,7 @@ DEBIAN_PACKAGES = {
     "nft": "nftables",
     "promtool": "prometheus",
     "protoc": "protobuf-compiler",
-} | {name: name for name in ["age", "chromium", "haproxy", "openssl", "strace", "valgrind"]}
+} | {name: name for name in ["age", "chromium", "curl", "haproxy", "openssl", "strace", "valgrind"]}
 
 # A copy, because Cargo continues to work in `target/debug` while the checks run.
 QUORATE = "target/ci/quorate"
@@ -172,7 +172,7 @@ TESTS = [
         ': >target/ci/marks\nQUORATE_MARKS="$PWD"/target/ci/marks cargo test --locked --workspace --no-fail-fast',
         Lane.EXCLUSIVE,
         "build/tests",
-        optional="mkfs.btrfs etcd",
+        optional="mkfs.btrfs etcd curl strace",
     ),
     # The archive has its own thread, so its slow tests are not repeated.
     Step(

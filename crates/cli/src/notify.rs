@@ -48,10 +48,22 @@ pub fn tell(state: &str) {
     }
 }
 
+/// If the service manager has stopped reading, a thread waits for it: dropping `READY=1` would get the unit killed.
 fn send(socket: &OsStr, state: &str) -> io::Result<()> {
-    let datagrams = UnixDatagram::unbound()?;
-    datagrams.send_to_addr(state.as_bytes(), &address(socket)?)?;
-    Ok(())
+    let (datagrams, address, state) = (UnixDatagram::unbound()?, address(socket)?, state.to_owned());
+    let send = move |must_not_wait| {
+        datagrams.set_nonblocking(must_not_wait)?;
+        datagrams.send_to_addr(state.as_bytes(), &address).map(drop)
+    };
+    match send(true) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            let later = move || {
+                send(false).inspect_err(|error| tracing::warn!(%error, "cannot notify the service manager"))
+            };
+            std::thread::Builder::new().spawn(later).map(drop)
+        }
+        sent => sent,
+    }
 }
 
 /// The socket is a path, or with an `@` before it a name in Linux's abstract namespace.

@@ -222,9 +222,10 @@ impl Diagnostics {
             self.gate.check_user_without_waiting(caller).await?;
         }
         let (size, alarms) = self.size_and_alarms().await?;
+        let max_size = self.handles.cluster.largest_size(size.total).await;
         Ok(MemberStatus {
             node: self.handles.unchecked.node().status(),
-            max_size: self.handles.cluster.largest_size(size.total),
+            max_size,
             size,
             alarms: self.with_pending_alarms(alarms),
             lifecycle,

@@ -226,11 +226,13 @@ impl Cluster {
     }
 
     /// The size up to which a store of this size may grow: its quota, or all that its disk has room for.
-    pub fn largest_size(&self, size: u64) -> Option<u64> {
-        self.options.quota.or_else(|| {
-            let free = quorate_env::fs::free_space(&self.member.config.data_dir).ok()?;
-            Some(size.saturating_add(free))
-        })
+    pub async fn largest_size(&self, size: u64) -> Option<u64> {
+        if self.options.quota.is_some() {
+            return self.options.quota;
+        }
+        let dir = self.member.config.data_dir.clone();
+        let free = quorate_env::spawn_blocking(move || quorate_env::fs::free_space(&dir)).await;
+        Some(size.saturating_add(free.ok()?.ok()?))
     }
 }
 
