@@ -4,13 +4,14 @@
 use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::{Notify, Semaphore, oneshot};
 
 /// How long an endpoint may take to accept a connection.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -45,6 +46,8 @@ pub struct ClientForwarder {
     proxy: Arc<Proxy>,
     /// What ends the thread, if it runs.
     running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+    /// Whether clients are accepted, for other threads.
+    is_accepting: Arc<AtomicBool>,
 }
 
 impl ClientForwarder {
@@ -73,6 +76,7 @@ impl ClientForwarder {
             listeners: addresses.iter().map(listen).collect::<Result<_, _>>()?,
             proxy: Arc::new(Proxy::new(members, RETRY_DELAY, max_files)),
             running: None,
+            is_accepting: Arc::default(),
         })
     }
 
@@ -81,10 +85,22 @@ impl ClientForwarder {
         self.listeners.clone()
     }
 
+    /// The proxy that chooses a member for each client.
+    pub fn proxy(&self) -> Arc<Proxy> {
+        self.proxy.clone()
+    }
+
+    /// Returns a function that tells whether a client that connects now reaches a healthy member.
+    pub fn readiness(&self) -> impl Fn() -> bool + Send + Sync + use<> {
+        let (is_accepting, proxy) = (self.is_accepting.clone(), self.proxy());
+        move || is_accepting.load(Relaxed) && proxy.has_healthy_member()
+    }
+
     /// Passes clients on from now on.
     pub fn pass_on(&mut self) -> io::Result<()> {
         if self.running.is_none() {
             self.running = Some(self.start()?);
+            self.is_accepting.store(!self.listeners.is_empty(), Relaxed);
         }
         Ok(())
     }
@@ -106,6 +122,7 @@ impl ClientForwarder {
 
     /// Closes the connections of all clients.
     pub fn stop(&mut self) {
+        self.is_accepting.store(false, Relaxed);
         if let Some((stop, thread)) = self.running.take() {
             drop(stop);
             let _ = thread.join();
@@ -140,6 +157,18 @@ fn max_clients(max_files: Option<u64>) -> usize {
     })
 }
 
+/// What the owner of a proxy knows about a member. The proxy itself sees only whether connections are accepted,
+/// and the kernel accepts them even for a process that hangs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// The member receives clients in turn. All members start in this condition.
+    Healthy,
+    /// The member receives clients only if no healthy one accepts them.
+    Unhealthy,
+    /// The member receives no clients.
+    Excluded,
+}
+
 /// The members, and which of them could not be reached lately.
 #[derive(Debug)]
 pub struct Proxy {
@@ -147,6 +176,8 @@ pub struct Proxy {
     retry_delay: Duration,
     max_clients: usize,
     state: Mutex<State>,
+    /// For each member, closes the connections to it.
+    disconnects: Vec<Notify>,
 }
 
 #[derive(Debug)]
@@ -154,6 +185,7 @@ struct State {
     /// Where the next client begins.
     next: usize,
     failed: Vec<Option<Instant>>,
+    conditions: Vec<Condition>,
 }
 
 impl Proxy {
@@ -163,13 +195,34 @@ impl Proxy {
         let state = State {
             next: 0,
             failed: vec![None; addresses.len()],
+            conditions: vec![Condition::Healthy; addresses.len()],
         };
         Proxy {
+            disconnects: addresses.iter().map(|_| Notify::new()).collect(),
             addresses,
             retry_delay,
             max_clients: max_clients(max_files),
             state: Mutex::new(state),
         }
+    }
+
+    /// Sets the condition of the member at this position in the addresses. Open connections are not affected.
+    pub fn set_condition(&self, member: usize, condition: Condition) {
+        let mut state = self.state();
+        state.conditions[member] = condition;
+        if condition == Condition::Healthy {
+            state.failed[member] = None;
+        }
+    }
+
+    /// Whether any member is [`Condition::Healthy`].
+    pub fn has_healthy_member(&self) -> bool {
+        self.state().conditions.contains(&Condition::Healthy)
+    }
+
+    /// Closes the connections to the member at this position in the addresses, so that its clients reconnect.
+    pub fn disconnect(&self, member: usize) {
+        self.disconnects[member].notify_waiters();
     }
 
     /// Forwards the listener's clients for as long as it is polled.
@@ -188,38 +241,50 @@ impl Proxy {
             };
             let proxy = self.clone();
             tokio::spawn(async move {
-                if let Some(mut member) = proxy.connect().await {
+                if let Some((at, mut member)) = proxy.connect().await {
                     // These fail only if a connection is gone.
                     let _ = (client.set_nodelay(true), member.set_nodelay(true));
-                    let _ = copy_bidirectional(&mut client, &mut member).await;
+                    tokio::select! {
+                        _ = copy_bidirectional(&mut client, &mut member) => {}
+                        () = proxy.disconnects[at].notified() => {}
+                    }
                 }
                 drop(slot);
             });
         }
     }
 
-    /// The members in the order in which to try them: in turn, and those that failed lately at the end.
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The members in the order in which to try them: in turn, and those that are unhealthy or failed lately at the
+    /// end.
     fn order(&self, now: Instant) -> Vec<usize> {
-        let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut state = self.state();
         let count = self.addresses.len();
         let mut order: Vec<usize> = (0..count).map(|at| (state.next + at) % count).collect();
         state.next = (state.next + 1) % count;
-        order.sort_by_key(|at| state.failed[*at].is_some_and(|failed| now < failed + self.retry_delay));
+        order.retain(|at| state.conditions[*at] != Condition::Excluded);
+        order.sort_by_key(|at| {
+            let has_failed = state.failed[*at].is_some_and(|failed| now < failed + self.retry_delay);
+            (state.conditions[*at] == Condition::Unhealthy, has_failed)
+        });
         order
     }
 
     fn note(&self, at: usize, failed: Option<Instant>) {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner).failed[at] = failed;
+        self.state().failed[at] = failed;
     }
 
-    /// A connection to a member; `None` if there is none.
-    async fn connect(&self) -> Option<TcpStream> {
+    /// The position of a member and a connection to it; `None` if there is none.
+    async fn connect(&self) -> Option<(usize, TcpStream)> {
         for at in self.order(Instant::now()) {
             let address = &self.addresses[at];
             let error = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => {
                     self.note(at, None);
-                    return Some(stream);
+                    return Some((at, stream));
                 }
                 Ok(Err(error)) => error.to_string(),
                 Err(_) => "connection timed out".to_owned(),
@@ -253,6 +318,22 @@ mod tests {
         assert_eq!(
             (members.order(later), members.order(later)),
             (vec![1, 2, 0], vec![2, 0, 1])
+        );
+    }
+
+    #[test]
+    fn an_unhealthy_member_is_the_last_resort_and_an_excluded_one_is_never_tried() {
+        let addresses = ["a:1", "b:1", "c:1"].map(str::to_owned);
+        let members = Proxy::new(addresses.to_vec(), Duration::from_secs(60), None);
+        let now = Instant::now();
+        members.set_condition(0, Condition::Unhealthy);
+        members.set_condition(1, Condition::Excluded);
+        members.note(2, Some(now));
+        assert_eq!([(); 3].map(|()| members.order(now)), [[2, 0]; 3]);
+        members.set_condition(2, Condition::Excluded);
+        assert_eq!(
+            (members.order(now), members.has_healthy_member()),
+            (vec![0], false)
         );
     }
 }
