@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`config`], [`server`] | Configuration, startup and shutdown |
 //! | `supervised`, `waiting` | [Restarts](supervise) under a new ID, and health checks until then |
+//! | `migrating` | Health checks and metrics until a migration switches over |
 //! | `sockets`, `listener`, `tls` | Accept client connections and pass them to a protocol's handler |
 //! | `client_threads`, `open_files` | The threads that serve connections, and the connection limit |
 //! | `http` | The handler for HTTP: gRPC, the JSON gateway, Consul's API, health checks and metrics |
@@ -19,6 +20,7 @@ pub mod config;
 mod dns;
 mod http;
 mod listener;
+mod migrating;
 mod open_files;
 pub mod root_password;
 mod rotation;
@@ -36,6 +38,7 @@ pub use config::{
     peer_url,
 };
 pub use http::consul::ConsulPort;
+pub use migrating::MigrationStatus;
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
 pub use quorate_consul::Options as ConsulOptions;

@@ -17,7 +17,7 @@ use tokio::runtime::Handle as Runtime;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::config::ServerConfig;
+use crate::config::{Port, ServerConfig};
 use crate::listener::{self, Connection, ConnectionHandler, Connections, Listener, Worker};
 use crate::server::ServeError;
 use crate::sockets::Socket;
@@ -43,11 +43,19 @@ impl Waiting {
     /// # Errors
     /// If an address is taken.
     pub fn start(config: &ServerConfig) -> Result<Waiting, ServeError> {
+        Waiting::listen(config, config.ports(), &(Arc::new(Probes) as _))
+    }
+
+    pub(crate) fn listen(
+        config: &ServerConfig,
+        ports: Vec<Port>,
+        handler: &Arc<dyn ConnectionHandler>,
+    ) -> Result<Waiting, ServeError> {
         let tls = config.client_tls.clone().map(ClientTls::new);
         let (stop, stopped) = watch::channel(false);
         let (connections, _) = Connections::new(MAX_CONNECTIONS, Arc::default(), Arc::default());
         let mut tasks = JoinSet::new();
-        for port in config.ports() {
+        for port in ports {
             let socket = Socket::bind(&port.address, &config.listeners).map_err(|source| {
                 let address = port.address.clone();
                 ServeError::Listen { address, source }
@@ -55,7 +63,7 @@ impl Waiting {
             let listener = Listener::new(socket, &port, tls.as_ref(), config);
             let workers = vec![Worker {
                 runtime: Runtime::current(),
-                handler: Arc::new(Probes),
+                handler: handler.clone(),
                 load: Arc::default(),
             }];
             tasks.spawn(listener::accept(
