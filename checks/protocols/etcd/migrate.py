@@ -3,12 +3,14 @@
 Usage: python3 -m checks.protocols.etcd.migrate QUORATE ETCD [--keys N] [--seconds N] [--members 1|3] [--seed N]
 All clients use the new members' addresses from the beginning, and so must find every write there that was acknowledged, before the switch
 or after it. A watch that is resumed at its last revision must see every change exactly once. Then a second cluster moves to a single member,
-with a process that ends while writes are paused, a frozen member, and a way back. Ends with exit code 1 if anything is wrong.
+with a process that ends while writes are paused, a frozen member, and a way back. Further clusters check where clients are forwarded, what
+probes report, and what the operator is told. Ends with exit code 1 if anything is wrong.
 """
 
 import argparse
 import contextlib
 import fcntl
+import http.client
 import json
 import os
 import pty
@@ -16,17 +18,20 @@ import random
 import re
 import signal
 import socket
+import ssl
 import subprocess
 import tempfile
 import termios
 import threading
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from checks.support.harness import Cluster, Member, Place, b64, free_port, member_flags, wait_for
+from checks.support.harness.certificates import Authority
 from checks.support.harness.commands import output
 from checks.support.harness.gateway import post
 from checks.protocols.etcd.histories import put_and_delete
@@ -178,6 +183,8 @@ class New:
         self.endpoints = [place.client_url for _, place in self.peers]
         # How the old cluster is asked.
         self.options: list[str] = []
+        # More flags for the new members.
+        self.flags: list[str] = []
         # Seconds for a copy.
         self.patience = PATIENCE
         self.logs = [f"{scratch}/m{k}.log" for k in range(count)]
@@ -190,7 +197,7 @@ class New:
             flags = member_flags(name, place, self.peers) + (self.old.tls_flags(name, place) if self.old.tls else [])
             terminal, stdin = pty.openpty()
             self.terminals.append(terminal)
-            command = [self.quorate, "migrate", "--from", source or ",".join(self.old.endpoints), *self.options, "--", *flags]
+            command = [self.quorate, "migrate", "--from", source or ",".join(self.old.endpoints), *self.options, "--", *flags, *self.flags]
             # The checks must not find the messages of an earlier run.
             Path(log).unlink(missing_ok=True)
             self.members.append(Member(name, place, command, log, stdin=stdin, start_new_session=True, preexec_fn=take_terminal))
@@ -201,6 +208,11 @@ class New:
     def wait_for(self, text: str) -> None:
         for member in self.members:
             member.wait_until(f"the message {text!r}", lambda: text in member.log_text(), self.patience)
+
+    def add_metrics_url(self) -> str:
+        url = f"{self.old.scheme}://127.0.0.1:{free_port()}"
+        self.flags.append(f"--listen-metrics-urls={url}")
+        return url
 
     def switch_over(self) -> None:
         self.members[0].signal(signal.SIGUSR1)
@@ -267,6 +279,23 @@ class CompactingGate(Gate):
                     post(self.target, "kv/compaction", {"revision": latest})
                 member.sendall(data)
             member.shutdown(socket.SHUT_WR)
+
+
+class SnapshotGate(Gate):
+    """Never delivers the end of a snapshot, which is the only large gRPC response before the copy is ready."""
+
+    def serve(self, client: socket.socket) -> None:
+        member = socket.create_connection(("127.0.0.1", int(self.target.rsplit(":", 1)[1])))
+        with contextlib.suppress(OSError):
+            is_grpc, size = client.recv(3, socket.MSG_PEEK | socket.MSG_WAITALL) == b"PRI", 0
+            threading.Thread(target=pump, args=(client, member), daemon=True).start()
+            while data := member.recv(1 << 16):
+                size += len(data)
+                if is_grpc and size > 16_000:
+                    self.held.set()
+                else:
+                    client.sendall(data)
+            client.shutdown(socket.SHUT_WR)
 
 
 def pump(source: socket.socket, target: socket.socket) -> None:
@@ -427,10 +456,10 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
         new.members[0].signal(signal.SIGUSR1)
         if not gate.held.wait(PATIENCE):
             raise RuntimeError("writes are not paused")
-        new.members[0].judge.explain("aborted-migration")
         new.members[0].signal(number)
         gate.opened.set()
-        new.members[0].wait_for_end(PATIENCE)
+        if (code := new.members[0].wait_for_end(PATIENCE)) != (0 if number == signal.SIGTERM else -number):
+            failures.append(f"end: the exit code after {number.name} is {code}")
         if takes_writes(old.endpoints[1]) != (number == signal.SIGTERM):
             failures.append(f"end: after {number.name} the old cluster is not as it should be")
         new.end()
@@ -464,6 +493,147 @@ def go_back(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     open(f"{new.scratch}/m0/quorate-unfinished", "w").close()
     new.start()
     new.wait_for("Ready")
+    return failures
+
+
+def stop_while_paused(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """A stop that leaves the old cluster without writes is a failure."""
+    gate = Gate(old.endpoints[0])
+    new.start(gate.endpoint, faults=("aborted-migration",))
+    new.wait_for("To switch over")
+    new.members[0].signal(signal.SIGUSR1)
+    wait_for("the pause", gate.held.is_set, PATIENCE)
+    return compare("a stop while writes are paused", {"code": 1}, {"code": new.members[0].shut_down(PATIENCE)})
+
+
+def get(url: str, context: ssl.SSLContext | None = None) -> tuple[int, str]:
+    try:
+        with urllib.request.urlopen(url, timeout=PATIENCE, context=context) as response:
+            return response.status, response.read().decode()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read().decode()
+
+
+def check_probes(when: str, url: str, is_ready: bool, is_copied: bool, context: ssl.SSLContext | None = None) -> list[str]:
+    """Waits for the readiness probe, and compares the other pages with it."""
+    ready = 200 if is_ready else 503
+    wait_for(f"/readyz to answer {ready}", lambda: get(f"{url}/readyz", context)[0] == ready, PATIENCE)
+    codes = {"livez": 200, "health?serializable=true": 200, "health": ready, "v3/kv/range": 404}
+    failures = [f"probes {when}: /{path} answers {found}" for path, code in codes.items() if (found := get(f"{url}/{path}", context)[0]) != code]
+    metrics = get(f"{url}/metrics", context)[1].splitlines()
+    samples = [f"quorate_migration_forwarding {is_ready:d}", f"quorate_migration_copy_ready {is_copied:d}"]
+    return failures + [f"probes {when}: /metrics lacks {sample}" for sample in samples if sample not in metrics]
+
+
+class Client:
+    """One connection, and the ID of the member that answers on it."""
+
+    def __init__(self, endpoint: str) -> None:
+        self.connection = http.client.HTTPConnection(endpoint.removeprefix("http://"), timeout=PATIENCE)
+        self.member = self.ask()
+
+    def ask(self) -> str:
+        self.connection.request("POST", "/v3/maintenance/status", "{}")
+        return str(json.load(self.connection.getresponse())["header"]["member_id"])
+
+    def wait_until_closed(self) -> None:
+        with contextlib.suppress(ConnectionResetError):
+            self.connection.sock.recv(1)
+
+
+def hung_member(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """Clients leave a member that hangs, and only that one."""
+    new.start()
+    new.wait_for("Ready")
+    ids = [Client(endpoint).member for endpoint in old.endpoints]
+    clients: dict[str, Client] = {}
+
+    def reaches_all() -> bool:
+        client = Client(new.endpoints[0])
+        clients[client.member] = client
+        return len(clients) == len(ids)
+
+    wait_for("a connection to each member", reaches_all, PATIENCE)
+    leader = post(old.endpoints[0], "maintenance/status", {})["leader"]
+    hung = next(k for k, member in enumerate(ids) if member != leader)
+    old.members[hung].signal(signal.SIGSTOP)
+    try:
+        clients.pop(ids[hung]).wait_until_closed()
+        # Each of these fails if it is closed, or gets no answer.
+        for client in [*clients.values(), *(Client(new.endpoints[0]) for _ in range(6))]:
+            client.ask()
+        new.wait_for(f"Warning: {old.endpoints[hung]} cannot serve")
+    finally:
+        old.members[hung].signal(signal.SIGCONT)
+    wait_for("clients at the member that has recovered", reaches_all, PATIENCE)
+    return []
+
+
+def slow_download(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """Probes, an alarm and a stop, all before the snapshot has arrived."""
+    gate, metrics = SnapshotGate(old.endpoints[0]), new.add_metrics_url()
+    new.start(gate.endpoint)
+    wait_for("the download", gate.held.is_set, PATIENCE)
+    failures = check_probes("during the download", metrics, is_ready=True, is_copied=False)
+    client = Client(new.endpoints[0])
+    # As after the switchover of a new member that was faster.
+    post(old.endpoints[0], "maintenance/alarm", {"action": "ACTIVATE", "memberID": 1, "alarm": "CORRUPT"})
+    failures += check_probes("with an alarm", metrics, is_ready=False, is_copied=False)
+    client.wait_until_closed()
+    with contextlib.suppress(ConnectionError):
+        failures.append(f"an alarm: a client reaches member {Client(new.endpoints[0]).member}, whose values may be stale")
+    return failures + compare("a stop during the download", {"code": 0}, {"code": new.members[0].shut_down(PATIENCE)})
+
+
+def runbook(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """What the operator sees before the switch, and until etcd is stopped."""
+    metrics = new.add_metrics_url()
+    new.start()
+    new.wait_for("To switch over")
+    member = new.members[0]
+    failures = check_probes("before the switch", metrics, is_ready=True, is_copied=True)
+    new.switch_over()
+    new.wait_for(f"Stop etcd now: it still answers reads, with stale values at {old.endpoints[0]}")
+    if not re.search(r"Final comparison: the copy matches .*\nStop etcd now", member.log_text()):
+        failures.append("runbook: the result of the final comparison is missing")
+    member.wait_until("the server's metrics", lambda: "etcd_server_has_leader 1" in get(f"{metrics}/metrics")[1], PATIENCE)
+    new.end()
+    new.start()
+    new.wait_for("Stop etcd now")
+    old.members[0].kill()
+    new.wait_for("etcd no longer answers")
+    return failures
+
+
+def certificate_per_member(args: argparse.Namespace) -> list[str]:
+    """As with kubeadm, only one old member has a certificate for the new member's host."""
+    old = Cluster("etcd", [args.etcd], tls=True)
+    old.grace_seconds = 0
+    cert, key = Authority(old.dir).issue("first", "127.0.0.1,IP:127.0.0.2")
+    old.members[0].set_flag("--cert-file", cert)
+    old.members[0].set_flag("--key-file", key)
+    with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, old:
+        new = New(args.quorate, old, 1, scratch)
+        new.options, place = old.curl_options(), new.peers[0][1]
+        metrics = new.add_metrics_url()
+        with new:
+            place.client_url = f"https://127.0.0.2:{free_port()}"
+            new.start()
+            new.wait_for("Ready")
+            # Each of these fails if the certificate does not fit.
+            for _ in range(6):
+                get(f"{place.client_url}/version", old.context)
+            failures = check_probes("with TLS", metrics, is_ready=True, is_copied=True, context=old.context)
+            # This uses HTTP/2, as Prometheus does.
+            output(args.quorate, "endpoint", "live", "--endpoints", metrics, *new.options)
+            old.members[0].kill()
+            failures += check_probes("without the member that fits", metrics, is_ready=False, is_copied=True, context=old.context)
+            new.end()
+
+            new.start(faults=("refused-start",))
+            code, text = new.members[0].wait_for_end(PATIENCE), new.members[0].log_text()
+            if code != 1 or "Ready" in text or not all(words in text for words in ["not for 127.0.0.2", "cannot check the certificate", "Reissue it"]):
+                failures.append(f"no valid certificate: exit code {code}: {text}")
     return failures
 
 
@@ -503,10 +673,11 @@ def changed_users(args: argparse.Namespace, etcd: str) -> list[str]:
             output(args.quorate, *change.split(), "--endpoints", old.endpoints[0], *options)
         for change in ["auth enable", "user add ann:word"]:
             new = New(args.quorate, old, 1, scratch)
-            new.options = options
+            new.options, metrics = options, new.add_metrics_url()
             with new:
                 new.start(faults=("refused-start",))
                 new.wait_for("Ready")
+                failures += check_probes("with users", metrics, is_ready=True, is_copied=True)
                 output(args.quorate, *change.split(), "--endpoints", old.endpoints[0], *options)
                 if new.members[0].wait_for_end(PATIENCE) != 1 or "users or roles have changed" not in new.members[0].log_text():
                     failures.append(f"changed users: {etcd} did not stop the migration after `{change}`")
@@ -526,20 +697,25 @@ def main() -> None:
     began = time.monotonic()
     args.quorate, args.etcd = os.path.abspath(args.quorate), os.path.abspath(args.etcd)
     failures: list[str] = []
-    for check, count in [(move, args.members), (alone, 3), (late_founder, 2), (late_compaction, 1), (go_back, 1)]:
-        with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd]) as old:
+    # Each with the sizes of the old and the new cluster.
+    checks = [(move, 3, args.members), (alone, 3, 3), (late_founder, 3, 2), (late_compaction, 3, 1), (go_back, 3, 1)]
+    checks += [(stop_while_paused, 1, 2), (hung_member, 3, 1), (slow_download, 1, 1), (runbook, 1, 1)]
+    for check, size, count in checks:
+        with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd], size=size) as old:
+            # A clean shutdown of etcd takes seconds.
+            old.grace_seconds = 0
             fill(old.endpoints[0], random.Random(args.seed), args.keys)
             new = New(args.quorate, old, count, scratch)
             new.patience += args.keys // 1000
             with new:
                 failures += check(args, old, new)
-    failures += secured(args)
+    failures += secured(args) + certificate_per_member(args)
     # The etcd on the path is version 3.4, which reports changes of users in another way.
     for etcd in (args.etcd, program("ETCD_3_4", "etcd")):
         failures += changed_users(args, etcd)
     print("\n".join(failures))
     print(f"{time.monotonic() - began:.0f} s")
-    print(f"{18 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
+    print(f"{31 - len({text.split(':')[0] for text in failures})} passed, {len(failures)} failed")
     raise SystemExit(1 if failures else 0)
 
 

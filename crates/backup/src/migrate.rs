@@ -1,13 +1,15 @@
 //! Migrates from a running etcd cluster while its clients keep working. The engine creates a new member's data
 //! directory from a snapshot, replicates the source's changes into it, and switches over on request.
 //!
-//! A caller checks the source with [`check_source`], runs a [`Migration`], and then starts a server on the data
-//! directory. The engine prints nothing: it reports [`Event`]s, and takes requests from an [`Operator`].
+//! A caller checks the source with [`check_source`], runs a [`Migration`] beside a [`Monitor`], and then starts a
+//! server on the data directory. The engine prints nothing: it reports [`Event`]s, and takes requests from an
+//! [`Operator`].
 //!
 //! | Module | Job |
 //! | --- | --- |
 //! | `preflight` | Checks before the copy |
 //! | `old` | Requests to the source cluster, and how its writes are paused |
+//! | `monitor`, `probe` | Which source members receive the new member's clients |
 //! | `download` | Saves a snapshot of a running member |
 //! | `following` | Replicates changes, and compares hashes |
 //! | `switch`, `majority` | The switchover, and whether enough new members are ready for it |
@@ -17,8 +19,10 @@ mod error;
 mod event;
 mod following;
 mod majority;
+mod monitor;
 mod old;
 mod preflight;
+mod probe;
 mod switch;
 
 use std::cell::{Cell, RefCell};
@@ -41,9 +45,11 @@ pub use error::{Aborted, Error, StorageProblem};
 pub use event::{Event, Reporter, SourceWrites};
 use following::Contents;
 pub use majority::NoMajority;
+pub use monitor::Monitor;
 pub use old::SourceCluster;
 use old::{Member, State};
 pub use preflight::{SourceTraits, check_source, check_storage};
+pub use probe::{CertificateProblem, is_quorate};
 use switch::SwitchRequest;
 
 /// The new member, and the cluster that it bootstraps.

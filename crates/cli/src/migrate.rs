@@ -3,16 +3,20 @@
 pub mod args;
 mod operator;
 pub mod preflight;
+mod probes;
+mod reminder;
 mod report;
+mod termination;
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_backup::migrate::{Migration, Peer, SourceCluster, Target, check_source};
+use quorate_backup::migrate::{Migration, Monitor, Peer, SourceCluster, Target, check_source};
 use quorate_client::proxy::ClientForwarder;
-use quorate_server::{Address, ServerConfig, listen_for_clients, raise_descriptor_limit};
+use quorate_server::{MigrationStatus, ServerConfig, Serves, listen_for_clients, raise_descriptor_limit};
+use tokio::runtime::Builder;
 
 use crate::args::ServerArgs;
 use crate::client::{Cluster, Failure};
@@ -20,13 +24,19 @@ use crate::data_dir::pending;
 use crate::flags::{Action, Program, Values};
 use crate::gateway::without_scheme;
 use crate::serve::{self, Start};
+use crate::urls::Url;
 use args::MigrateArgs;
 use operator::Terminal;
 use preflight::Problems;
-use report::Printer;
+use probes::Probes;
+use report::{Printer, say};
+use termination::Termination;
 
 /// The time limit for connecting to a source member.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long paused writes may wait for the background tasks to end. A name lookup cannot be canceled.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// Copies the old cluster, follows it, and then runs as a server.
 pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
@@ -35,10 +45,10 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
             "give the new member's flags after --, as for `quorate serve`: --name, --data-dir, --initial-cluster, ...",
         ));
     }
-    let runtime = tokio::runtime::Builder::new_current_thread()
+    let runtime = Builder::new_current_thread()
         .enable_all()
         .build()
-        .map_err(|error| Failure::refused(format!("cannot start: {error}")))?;
+        .map_err(cannot_start)?;
     let mut problems = Problems::default();
     // The server removes the marker after the switchover.
     if let Ok(values) = Values::parse(args.serve.clone(), serve::environment()?)
@@ -58,6 +68,7 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
                 let (source, printer) = source_of(args, None)?;
                 let checked = runtime.block_on(source.check_not_rolled_back(owner.cluster));
                 checked.map_err(|error| printer.failure(error))?;
+                reminder::start(runtime, source, printer, None);
             }
             return serve::run_on(args.serve.clone(), Program::Quorate, Vec::new());
         }
@@ -67,16 +78,28 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
     problems.record(serve::audit::check(args.serve.clone()));
     let target = founder.as_ref().map(|(target, ..)| target);
     let source = problems.record(source_of(args, target));
-    let forwarder = founder
+    // The copy blocks this thread for minutes, so probes and signals need another one.
+    let background = Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let background = background.map_err(cannot_start)?;
+    let termination = background.block_on(async { Termination::new() });
+    let termination = termination.map_err(cannot_start)?;
+    let ports = founder
         .as_ref()
         .zip(source.as_ref())
-        .and_then(|((_, config, _), (source, _))| {
-            let _entered = runtime.enter();
-            problems.record(bind_forwarder(config, source))
+        .and_then(|((_, config, _), (source, printer))| {
+            let _entered = background.enter();
+            problems.record(listen(args, config, source, printer))
         });
     let traits = source.as_ref().and_then(|(source, printer)| {
         let mut found = Vec::new();
         let traits = runtime.block_on(check_source(source, target, &mut found));
+        if let (Some(traits), Some((target, config, _)), Some((forwarder, _))) = (&traits, &founder, &ports) {
+            let (hosts, proxy) = (tls_hosts(config), forwarder.proxy());
+            match runtime.block_on(Monitor::new(source, traits, target, &hosts, &proxy)) {
+                Ok(monitor) => drop(background.spawn(monitor.run())),
+                Err(error) => found.push(error),
+            }
+        }
         found
             .into_iter()
             .for_each(|error| problems.add(printer.failure(error)));
@@ -85,11 +108,12 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
     if let Some(target) = target.filter(|_| traits.is_none()) {
         problems.check_storage(&target.data_dir, 0);
     }
-    let (((target, config, peer_addresses), (source, printer)), (forwarder, traits)) =
-        problems.or(founder.zip(source).zip(forwarder.zip(traits)))?;
+    let (((target, config, peer_addresses), (source, printer)), ((forwarder, probes), traits)) =
+        problems.or(founder.zip(source).zip(ports.zip(traits)))?;
 
-    let mut terminal = runtime.block_on(async { Terminal::new(peer_addresses, args.switch_if.clone()) })?;
-    let listeners = forwarder.listeners();
+    let mut terminal =
+        runtime.block_on(async { Terminal::new(&termination, peer_addresses, args.switch_if.clone()) })?;
+    let mut listeners = forwarder.listeners();
     let migration = Migration {
         source: &source,
         traits,
@@ -101,17 +125,23 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
     let switchover = migration.run(&runtime, &mut terminal);
     // This stops reading the terminal.
     drop(terminal);
-    let switchover = switchover.map_err(|aborted| printer.aborted(*aborted))?;
+    listeners.extend(background.block_on(probes.close()));
+    background.shutdown_timeout(SHUTDOWN_TIMEOUT);
+    let switchover = match switchover {
+        Ok(switchover) => switchover,
+        Err(aborted) => return printer.aborted(*aborted),
+    };
     printer.switched(&switchover);
-    if !switchover.is_verified() {
-        std::thread::spawn(move || {
-            printer.verified(
-                switchover.revision(),
-                runtime.block_on(switchover.verify(&source)),
-            );
-        });
+    if termination.is_pending() {
+        say("Stopped after the switchover. The same command starts this member.");
+        return Ok(());
     }
+    reminder::start(runtime, source, printer, Some(switchover));
     serve::run_on(args.serve.clone(), Program::Quorate, listeners)
+}
+
+fn cannot_start(error: std::io::Error) -> Failure {
+    Failure::refused(format!("cannot start: {error}"))
 }
 
 fn target_of(config: &ServerConfig) -> Target {
@@ -156,7 +186,13 @@ pub fn quiet_source(cluster: &Cluster) -> SourceCluster {
     )
 }
 
-fn bind_forwarder(config: &ServerConfig, source: &SourceCluster) -> Result<ClientForwarder, Failure> {
+/// Binds the client ports, and begins to answer on the metrics ports. This needs a runtime.
+fn listen(
+    args: &MigrateArgs,
+    config: &ServerConfig,
+    source: &SourceCluster,
+    printer: &Printer,
+) -> Result<(ClientForwarder, Probes), Failure> {
     let members = source.endpoints().map(without_scheme).collect();
     let bound = ClientForwarder::listening_with(
         listen_for_clients,
@@ -164,15 +200,30 @@ fn bind_forwarder(config: &ServerConfig, source: &SourceCluster) -> Result<Clien
         members,
         raise_descriptor_limit(),
     );
-    bound.map_err(|error| Failure::refused(error.to_string()))
+    let forwarder = bound.map_err(|error| Failure::refused(error.to_string()))?;
+    let (is_forwarding, printer) = (forwarder.readiness(), printer.clone());
+    let status = move || MigrationStatus {
+        is_forwarding: is_forwarding(),
+        is_copy_ready: printer.is_ready(),
+    };
+    Ok((forwarder, Probes::start(&args.serve, config, status)?))
 }
 
-/// Where clients and their monitoring will find the new member.
+/// The hosts for which the new member's clients verify a certificate.
+fn tls_hosts(config: &ServerConfig) -> Vec<String> {
+    // Unix sockets do not parse, and are not forwarded.
+    let urls = config.advertise_clients.iter().flat_map(|url| Url::parse(url));
+    let hosts: BTreeSet<_> = urls.filter(|url| url.tls).map(|url| url.host).collect();
+    hosts.into_iter().collect()
+}
+
+/// Where clients will find the new member.
 fn client_addresses(config: &ServerConfig) -> Vec<SocketAddr> {
-    let others = config.more_ports.iter().filter_map(|port| match port.address {
-        Address::Tcp(address) => Some(address),
-        Address::Unix(_) => None,
-    });
+    let ports = config
+        .more_ports
+        .iter()
+        .filter(|port| port.serves != Serves::Metrics);
+    let others = ports.filter_map(|port| port.address.port());
     // An address may be listed both with and without TLS.
     let all: BTreeSet<_> = config.listen_clients.iter().copied().chain(others).collect();
     all.into_iter().collect()

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use quorate_client::MetricError;
 
-use super::{DownloadError, SourceWrites};
+use super::{CertificateProblem, DownloadError, SourceWrites};
 use crate::SnapshotError;
 
 /// A failed preflight check, or a failure during the migration.
@@ -62,6 +62,18 @@ pub enum Error {
     /// A request that needs the root role was rejected.
     #[error("the migration requires a user with the root role: {0}")]
     NotRoot(Box<Error>),
+    /// Clients that connect to the new member would reject the certificate of every source member.
+    #[error(
+        "cannot forward clients: no source member has a certificate that is valid for {}:{}",
+        hosts.join(" and "),
+        lines(members.iter().map(|(endpoint, problem)| format!("{endpoint}: {problem}")))
+    )]
+    NoValidCertificate {
+        /// The hosts of the new member's client URLs.
+        hosts: Vec<String>,
+        /// Each source member's endpoint, and what is wrong there.
+        members: Vec<(String, CertificateProblem)>,
+    },
     /// The data directory cannot be created.
     #[error("cannot create the data directory {}: {}: {problem}", data_dir.display(), existing.display())]
     Storage {
@@ -138,9 +150,9 @@ impl Error {
     }
 }
 
-fn lines(errors: &[Error]) -> String {
+fn lines(errors: impl IntoIterator<Item: std::fmt::Display>) -> String {
     errors
-        .iter()
+        .into_iter()
         .flat_map(|error| ["\n  ".to_owned(), error.to_string()])
         .collect()
 }

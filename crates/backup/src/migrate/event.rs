@@ -23,6 +23,15 @@ pub enum Event<'a> {
     },
     /// The source was already paused for this new cluster at the start.
     FoundPaused(SourceWrites),
+    /// A source member cannot serve the new member's clients.
+    MemberAvoided {
+        /// The member's endpoint.
+        endpoint: &'a str,
+        /// Why not.
+        reason: &'a dyn std::error::Error,
+    },
+    /// The source member at this endpoint receives clients again.
+    MemberRestored(&'a str),
     /// The copy begins.
     Started,
     /// Part of the snapshot has arrived.

@@ -25,12 +25,8 @@ use rustix::system::uname;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
-use tonic_reflection::pb::v1::ServerReflectionRequest;
-use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
-use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
-use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
-use super::{Error, Event, Reporter, Target};
+use super::{Error, Event, Reporter, Target, probe};
 
 /// The alarm is raised for a member that does not exist. Its id begins with this, and ends with the mark of
 /// the new cluster, so that `migrate` does not take a pause for another new cluster for its own.
@@ -80,7 +76,7 @@ pub struct SourceCluster {
     pub(super) members: Vec<Member>,
     /// The position of the member to ask first: the last one that has answered.
     first: Cell<usize>,
-    reporter: Reporter,
+    pub(super) reporter: Reporter,
 }
 
 /// One of its members.
@@ -89,7 +85,7 @@ pub struct Member {
     pub cluster: Cluster,
     limit: Cell<Backoff<Duration>>,
     /// The member id in the alarm that pauses the old cluster.
-    alarm: u64,
+    pub alarm: u64,
 }
 
 /// What a member says about itself.
@@ -123,6 +119,20 @@ impl SourceCluster {
         futures_util::future::join_all(self.members.iter().map(Member::is_quorate))
             .await
             .contains(&true)
+    }
+
+    /// The endpoints at which etcd still answers reads. The new cluster may have taken over the others.
+    pub async fn still_running(&self) -> Vec<&str> {
+        let probes = self.members.iter().map(async |member| {
+            let (anonymous, endpoint) = (member.cluster.with_login(None), &*member.endpoint);
+            let answers = probe::read(&anonymous, endpoint, true).await.is_ok();
+            (answers && !probe::is_quorate(&anonymous, endpoint).await).then_some(endpoint)
+        });
+        futures_util::future::join_all(probes)
+            .await
+            .into_iter()
+            .flatten()
+            .collect()
     }
 
     /// The source at the endpoints of `cluster`. A migration to `target` recognizes its own pause there.
@@ -260,27 +270,9 @@ impl Member {
         self.ask(call).await
     }
 
-    /// Whether this is a server of Quorate. A port may serve gRPC without metrics, and the first release has
-    /// no gRPC reflection, so this tries both.
+    /// Whether this is a server of Quorate.
     pub async fn is_quorate(&self) -> bool {
-        let call = |channel| async move {
-            let symbol = "quoratepb.AuthState".to_owned();
-            let request = ServerReflectionRequest {
-                host: String::new(),
-                message_request: Some(MessageRequest::FileContainingSymbol(symbol)),
-            };
-            let mut client = ServerReflectionClient::new(channel);
-            let answers = client.server_reflection_info(tokio_stream::once(request)).await?;
-            let answer = answers.into_inner().message().await?;
-            Ok(answer.and_then(|answer| answer.message_response))
-        };
-        let found = self.cluster.call_at(&self.endpoint, Call::Read, call).await;
-        let metric = metric(
-            self.cluster.dialer(),
-            &self.endpoint,
-            "quorate_client_connections",
-        );
-        matches!(found, Ok(Some(MessageResponse::FileDescriptorResponse(_)))) || metric.await.is_ok()
+        probe::is_quorate(&self.cluster, &self.endpoint).await
     }
 
     /// Makes a request that changes nothing, and needs the role `root` in every release.
@@ -445,7 +437,7 @@ impl Member {
 }
 
 /// The state that the errors in a member's status show.
-fn state(errors: &[String], own: u64) -> State {
+pub fn state(errors: &[String], own: u64) -> State {
     let alarms = errors.iter().filter_map(|error| parse_alarm(error));
     let corrupt = alarms.filter(|(_, kind)| *kind == AlarmType::Corrupt.as_str_name());
     let members: Vec<Option<u64>> = corrupt.map(|(member, _)| member).collect();

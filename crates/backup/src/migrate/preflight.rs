@@ -15,6 +15,8 @@ const OLDEST: [u32; 3] = [3, 4, 0];
 pub struct SourceTraits {
     /// Whether a compaction keeps the deletions of the compacted revision at every member.
     pub(super) keeps_deletions: bool,
+    /// Whether the switchover to a new cluster of several members has already begun.
+    pub(super) is_switching: bool,
 }
 
 /// Checks every member of the source, and appends what is wrong to `problems`. `config` is `None` if the new
@@ -71,7 +73,11 @@ pub async fn check_source(
         check_destination(old, seen, config, problems);
     }
     let keeps_deletions = answers.iter().all(|(_, seen)| keeps_deletions(&seen.version));
-    Some(SourceTraits { keeps_deletions })
+    let is_switching = seen.state == State::Paused && config.is_some_and(|config| config.members.len() > 1);
+    Some(SourceTraits {
+        keeps_deletions,
+        is_switching,
+    })
 }
 
 fn check_member(member: &Member, seen: &Seen, first: (&Member, &Seen), problems: &mut Vec<Error>) {

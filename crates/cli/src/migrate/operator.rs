@@ -14,6 +14,7 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
 use super::report::say;
+use super::termination::Termination;
 use crate::client::Failure;
 use crate::serve;
 
@@ -23,7 +24,8 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RETRY_AFTER: Duration = Duration::from_secs(30);
 
 /// The terminal and the signals of this process.
-pub struct Terminal {
+pub struct Terminal<'a> {
+    termination: &'a Termination,
     usr1: Signal,
     enter: Option<mpsc::Receiver<()>>,
     file: Option<PathBuf>,
@@ -32,11 +34,16 @@ pub struct Terminal {
     peer_addresses: Vec<Address>,
 }
 
-impl Terminal {
+impl<'a> Terminal<'a> {
     /// From now on SIGUSR1 does not end the process. This needs a runtime.
-    pub fn new(peer_addresses: Vec<Address>, file: Option<PathBuf>) -> Result<Terminal, Failure> {
+    pub fn new(
+        termination: &'a Termination,
+        peer_addresses: Vec<Address>,
+        file: Option<PathBuf>,
+    ) -> Result<Terminal<'a>, Failure> {
         let usr1 = signal(SignalKind::user_defined1());
         Ok(Terminal {
+            termination,
             usr1: usr1.map_err(|error| Failure::refused(error.to_string()))?,
             enter: None,
             file,
@@ -46,7 +53,7 @@ impl Terminal {
     }
 }
 
-impl Operator for Terminal {
+impl Operator for Terminal<'_> {
     fn prompt(&mut self) -> io::Result<()> {
         self.usr1 = signal(SignalKind::user_defined1())?;
         let enter = self.enter.get_or_insert_with(lines);
@@ -86,7 +93,15 @@ impl Operator for Terminal {
     }
 
     fn interrupted(&self) -> Pin<Box<dyn Future<Output = io::Result<()>>>> {
-        Box::pin(end())
+        let terminated = self.termination.defer();
+        Box::pin(async {
+            // From now on SIGHUP does not end the process by itself: a server goes on when its terminal is closed.
+            let mut hangup = signal(SignalKind::hangup())?;
+            tokio::select! {
+                () = terminated => Ok(()),
+                _ = hangup.recv() => Err(io::Error::other("interrupted by SIGHUP")),
+            }
+        })
     }
 
     fn listen_for_peers(&self) -> io::Result<PeerListeners> {
@@ -111,20 +126,6 @@ fn lines() -> mpsc::Receiver<()> {
         });
     }
     enter
-}
-
-/// Completes with SIGINT, SIGTERM or SIGHUP. From now on none of them ends the process by itself, not even
-/// later: a server goes on when its terminal is closed.
-async fn end() -> io::Result<()> {
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let mut hangup = signal(SignalKind::hangup())?;
-    tokio::select! {
-        _ = interrupt.recv() => {}
-        _ = terminate.recv() => {}
-        _ = hangup.recv() => {}
-    }
-    Ok(())
 }
 
 fn signal(kind: SignalKind) -> io::Result<Signal> {

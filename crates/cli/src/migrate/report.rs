@@ -1,6 +1,7 @@
 //! Prints the events of a migration, and adds remedies to its errors.
 
 use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_backup::migrate::{
@@ -12,12 +13,17 @@ use crate::client::advice::with_advice;
 use crate::client::progress::{Done, Progress};
 use crate::{notify, output};
 
+/// The message for a stop on request.
+pub const STOPPED: &str = "Stopped before the switchover. The same command starts a new copy.";
+const STOP_ETCD: &str = "Stop etcd now: it still answers reads, with stale values";
+
 /// Formats the messages about one source cluster.
 #[derive(Clone)]
 pub struct Printer {
     /// The command that makes the source accept writes again.
     disarm: String,
     progress: Arc<Mutex<Progress>>,
+    is_ready: Arc<AtomicBool>,
 }
 
 impl Printer {
@@ -27,6 +33,7 @@ impl Printer {
         Printer {
             disarm: format!("quorate alarm disarm --endpoints {endpoints}"),
             progress: Arc::new(Mutex::new(Progress::new())),
+            is_ready: Arc::default(),
         }
     }
 
@@ -34,6 +41,11 @@ impl Printer {
     pub fn reporter(&self) -> Reporter {
         let printer = self.clone();
         Arc::new(move |event| printer.event(event))
+    }
+
+    /// Whether it has received [`Event::Ready`].
+    pub fn is_ready(&self) -> bool {
+        self.is_ready.load(Relaxed)
     }
 
     fn event(&self, event: Event<'_>) {
@@ -53,6 +65,10 @@ impl Printer {
             Event::Learner(endpoint) => {
                 format!("Warning: {endpoint} is a learner and rejects most requests.\nRemove it from --from.")
             }
+            Event::MemberAvoided { endpoint, reason } => {
+                format!("Warning: {endpoint} cannot serve this member's clients: {reason}")
+            }
+            Event::MemberRestored(endpoint) => format!("Clients are forwarded to {endpoint} again."),
             Event::OverQuota { used, quota } => format!(
                 "Warning: etcd uses {}, but --quota-backend-bytes allows {}.\nThe new cluster may reject writes.",
                 size(used),
@@ -66,6 +82,7 @@ impl Printer {
                 format!("Retrying: {endpoint}: {}", advised(reason))
             }
             Event::Ready => {
+                self.is_ready.store(true, Relaxed);
                 "Ready: the copy matches the source cluster and keeps replicating its changes.".to_owned()
             }
             Event::WaitingForMajority(lacking) => no_majority(lacking),
@@ -85,37 +102,62 @@ impl Printer {
             format!(" Writes have been paused for {} ms.", paused.as_millis())
         });
         self.say(&format!(
-            "Switched over at revision {}.{paused}\n\
-             Starting this member. The source cluster now rejects writes; stop it once no\n\
-             client uses its addresses.",
+            "Switched over at revision {}.{paused}\nThe source cluster now rejects writes.",
             switchover.revision()
         ));
     }
 
-    /// Prints the result of a comparison that finished after the switchover.
-    pub fn verified(&self, revision: i64, result: Result<bool, Error>) {
-        self.say(&match result {
-            Ok(true) => format!("Verified: the copy matches the source cluster at revision {revision}."),
-            Ok(false) => format!("Cannot verify revision {revision}: the source cluster has changed since."),
-            Err(error) if error.is_unreachable() => format!("Cannot verify revision {revision}: {error}"),
+    /// Announces a final comparison that did not fit into the pause of writes.
+    pub fn comparing(&self) {
+        self.say("Keep etcd running until the final comparison has finished.");
+    }
+
+    /// Prints the result of the final comparison, after which etcd is no longer needed.
+    pub fn compared(&self, revision: i64, result: Result<bool, Error>) {
+        let result = match result {
+            Ok(true) => format!("the copy matches the source cluster at revision {revision}."),
+            Ok(false) => {
+                format!("not possible, because the source cluster has changed since revision {revision}.")
+            }
+            Err(error) if error.is_unreachable() => format!("not possible: {error}"),
             Err(error) => format!(
-                "Warning: {}\n\
+                "FAILED: {}\n\
                  To roll back and lose all writes since the switchover, permanently stop all\n\
-                 new members, then run:\n  {}",
+                 new members, then run:\n  {}\n\
+                 Otherwise:",
                 advised(&error),
                 self.disarm
             ),
+        };
+        self.say(&format!("Final comparison: {result}\n{STOP_ETCD}."));
+    }
+
+    /// Prints at which endpoints etcd still runs after the switchover.
+    pub fn still_running(&self, endpoints: &[&str]) {
+        self.say(&match endpoints {
+            [] => "etcd no longer answers at the endpoints of --from.".to_owned(),
+            _ => format!("{STOP_ETCD} at {}.", endpoints.join(", ")),
         });
     }
 
-    /// The failure of a migration that has begun.
-    pub fn aborted(&self, aborted: Aborted) -> Failure {
-        self.progress().pause();
-        let failure = self.failure(aborted.error);
-        Failure {
-            message: self.with_writes(&failure.message, aborted.writes),
-            ..failure
+    /// Ends a migration that has begun. A requested stop is a failure only if the source may still reject writes.
+    pub fn aborted(&self, Aborted { error, writes }: Aborted) -> Result<(), Failure> {
+        if matches!(
+            (&error, writes),
+            (
+                Error::Interrupted,
+                SourceWrites::Unchanged | SourceWrites::Resumed
+            )
+        ) {
+            self.say(&self.with_writes(STOPPED, writes));
+            return Ok(());
         }
+        self.progress().pause();
+        let failure = self.failure(error);
+        Err(Failure {
+            message: self.with_writes(&failure.message, writes),
+            ..failure
+        })
     }
 
     /// An error with its exit code and remedy.
@@ -196,6 +238,11 @@ impl From<Error> for Failure {
             )),
             Error::SourceIsQuorate => with_remedy(
                 "To move it without downtime, add the new members with `quorate member add`\nand remove the old ones.",
+            ),
+            Error::NoValidCertificate { .. } => with_remedy(
+                "Until the switchover, clients see etcd's certificate. Reissue it with the hosts of\n\
+                 --advertise-client-urls, or advertise a host for which it is valid. With one\n\
+                 certificate per host, run this command on an etcd member's host, with other ports.",
             ),
             Error::StaleDataDir => with_remedy(
                 "To make a new copy, remove the directory. To use it as it is, run\n`quorate serve`.",

@@ -252,7 +252,7 @@ spec:
             - {name: dns-tcp, containerPort: 8600, protocol: TCP}
             {{- end }}
           {{- if $etcd }}
-          # The other ports lead to etcd. This one opens when the copy is complete.
+          # The client port leads to etcd. This one opens when the copy is complete.
           readinessProbe:
             tcpSocket: {port: peer}
             periodSeconds: 5
