@@ -592,6 +592,9 @@ def runbook(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     new.wait_for("To switch over")
     member = new.members[0]
     failures = check_probes("before the switch", metrics, is_ready=True, is_copied=True)
+    doctor = subprocess.run([args.quorate, "doctor", "--endpoints", new.endpoints[0]], capture_output=True, text=True, check=False)
+    if "answers as etcd" not in doctor.stderr or "until the switchover" not in doctor.stderr:
+        failures.append(f"doctor: {doctor.stderr}")
     new.switch_over()
     new.wait_for(f"Stop etcd now: it still answers reads, with stale values at {old.endpoints[0]}")
     if not re.search(r"Final comparison: the copy matches .*\nStop etcd now", member.log_text()):

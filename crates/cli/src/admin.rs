@@ -19,6 +19,7 @@ use std::sync::{Mutex, PoisonError};
 use chrono::DateTime;
 use quorate_admin::repair::ScrubRequest;
 use quorate_admin::{Call, Millis};
+use quorate_backup::migrate::is_quorate;
 use quorate_client::Error;
 use serde::Serialize;
 use tonic::Code;
@@ -67,14 +68,23 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
             )))
         }
         Err(Error::Rejected(status)) if status.code() == Code::Unimplemented => {
-            Err(Failure::refused(unsupported(C::NAME)))
+            Err(Failure::refused(unsupported(cluster.client(), C::NAME).await))
         }
         result => Ok(result?),
     }
 }
 
-/// The error for a call that a server does not know. It names the version that added the call.
-pub fn unsupported(call: &str) -> String {
+/// The error for a call that the cluster's last endpoint does not know. For a server of Quorate, it names the version
+/// that added the call.
+pub async fn unsupported(cluster: &quorate_client::Cluster, call: &str) -> String {
+    if let Some(endpoint) = cluster.endpoints().last()
+        && !is_quorate(cluster, endpoint).await
+    {
+        return format!(
+            "{endpoint} answers as etcd, which does not support the request\n\
+             `quorate migrate` forwards its client addresses to etcd until the switchover."
+        );
+    }
     let version = match call {
         "repairs" | "scrub" | "services" | "upgrade" | "upgrade/finalize" => "0.2.0",
         "keyspaces/end-session" | "revert/objects" | "revert/restore" => "0.2.0",

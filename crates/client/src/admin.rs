@@ -56,7 +56,7 @@ impl Cluster {
                 Ok(response) => return Ok(response),
                 // In a rolling upgrade, another member may have the API already.
                 Err(Fault::Status(status)) if status.code() == Code::Unimplemented => {
-                    let why = "this server does not support the request; it needs a newer version of Quorate";
+                    let why = "this server does not support the request; it runs etcd or an older Quorate";
                     if self.endpoints().last() == Some(endpoint) {
                         return Err(Error::Rejected(Box::new(Status::unimplemented(why))));
                     }
