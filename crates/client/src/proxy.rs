@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
+use quorate::net::Resolver;
 use tokio::io::copy_bidirectional;
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{Notify, Semaphore, oneshot};
@@ -178,6 +179,7 @@ pub struct Proxy {
     state: Mutex<State>,
     /// For each member, closes the connections to it.
     disconnects: Vec<Notify>,
+    resolver: Resolver,
 }
 
 #[derive(Debug)]
@@ -199,6 +201,7 @@ impl Proxy {
         };
         Proxy {
             disconnects: addresses.iter().map(|_| Notify::new()).collect(),
+            resolver: Resolver::default(),
             addresses,
             retry_delay,
             max_clients: max_clients(max_files),
@@ -281,13 +284,12 @@ impl Proxy {
     async fn connect(&self) -> Option<(usize, TcpStream)> {
         for at in self.order(Instant::now()) {
             let address = &self.addresses[at];
-            let error = match tokio::time::timeout(CONNECT_TIMEOUT, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) => {
+            let error = match self.resolver.connect_within(address, CONNECT_TIMEOUT).await {
+                Ok(stream) => {
                     self.note(at, None);
                     return Some((at, stream));
                 }
-                Ok(Err(error)) => error.to_string(),
-                Err(_) => "connection timed out".to_owned(),
+                Err(error) => error.to_string(),
             };
             tracing::warn!(address, error, "cannot reach a member");
             self.note(at, Some(Instant::now()));

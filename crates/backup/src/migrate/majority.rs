@@ -1,7 +1,8 @@
 //! Tells whether enough new members are ready for a switch. Each opens its ports for peers when its copy is
 //! ready. So a connection to such a port shows that the member is ready and that this one can reach it.
 
-use tokio::net::{TcpStream, UnixStream};
+use quorate::net::Resolver;
+use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -39,14 +40,14 @@ pub async fn lacking(config: &Target) -> Option<NoMajority> {
 
 async fn is_ready(member: &Peer) -> bool {
     for url in &member.urls {
-        let connected = async {
-            match url.split_once("://") {
-                Some(("unix" | "unixs", path)) => UnixStream::connect(path).await.is_ok(),
-                Some((_, authority)) => TcpStream::connect(authority).await.is_ok(),
-                None => false,
+        let is_open = match url.split_once("://") {
+            Some(("unix" | "unixs", path)) => {
+                matches!(timeout(LIMIT, UnixStream::connect(path)).await, Ok(Ok(_)))
             }
+            Some((_, authority)) => Resolver::default().connect_within(authority, LIMIT).await.is_ok(),
+            None => false,
         };
-        if timeout(LIMIT, connected).await == Ok(true) {
+        if is_open {
             return true;
         }
     }

@@ -26,6 +26,25 @@ impl Resolver {
         let addresses = self.look_up(host).await.addresses(port).await?;
         connect_to_any(addresses).await.map_err(|(_, error)| error)
     }
+
+    /// Connects to `HOST:PORT`. The time limit begins once the name is resolved.
+    ///
+    /// # Errors
+    /// As [`connect`](Resolver::connect), and if the time runs out.
+    pub async fn connect_within(&self, address: &str, limit: Duration) -> io::Result<TcpStream> {
+        let (host, port) = split_address(address)?;
+        let addresses = self.look_up(host).await.addresses(port).await?;
+        let connected = timeout(limit, connect_to_any(addresses)).await;
+        let connected = connected.map_err(|_| io::Error::new(ErrorKind::TimedOut, "connection timed out"))?;
+        connected.map_err(|(_, error)| error)
+    }
+}
+
+/// Splits `HOST:PORT`.
+pub(super) fn split_address(address: &str) -> io::Result<(&str, u16)> {
+    let parts = address.rsplit_once(':');
+    let parts = parts.and_then(|(host, port)| Some((host, port.parse().ok()?)));
+    parts.ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, "the address must be HOST:PORT"))
 }
 
 /// Returns the first connection to any of these addresses (RFC 8305).

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 
-use super::net::Resolver;
+use super::net::{Resolver, split_address};
 use super::unix_socket::UnixSocket;
 
 /// A connection that carries bytes in order, in both directions.
@@ -153,13 +153,7 @@ impl Transport for TcpTransport {
                 let why = "the address requires TLS, but this member has no certificates";
                 return Err(io::Error::new(io::ErrorKind::Unsupported, why));
             }
-            let parts = address.rsplit_once(':');
-            let Some((host, Ok(port))) = parts.map(|(host, port)| (host, port.parse())) else {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidInput,
-                    "the address must be HOST:PORT",
-                ));
-            };
+            let (host, port) = split_address(address)?;
             let stream = self.resolver.connect(host, port).await?;
             tune(&stream, self.dead_after)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
