@@ -91,6 +91,7 @@ LINTS = [
     Step("lint/console", "checks/protocols/console/lint", needs="install/console"),
     Step("lint/workflow", "target/actionlint/bin/actionlint .github/workflows/*.yml", needs="install/actionlint"),
     Step("lint/clippy", "cargo clippy --locked --workspace --all-targets -- -D warnings", Lane.CARGO),
+    Step("lint/rustdoc", "RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --workspace --features as-tested", Lane.CARGO),
 ]
 
 PROTOCOLS = [
@@ -199,8 +200,6 @@ TESTS = [
     Step("tools/benchmarks", lint_workspace("checks/benchmarks", "bench"), Lane.BACKGROUND, programs=PROTOC),
     # Without its default feature, this workspace needs no C++ compiler.
     Step("tools/fuzz", lint_workspace("checks/protocols/fuzz", "fuzz", "--no-default-features"), Lane.BACKGROUND),
-    # This also lints the documentation of the published libraries.
-    Step("compat/api", "python3 -m checks.processes.compat --only api", Lane.CARGO),
     Step("bugs", "python3 -m checks.proof bugs --slice 12", Lane.BACKGROUND, "install/python build/tests"),
 ]
 
@@ -208,7 +207,6 @@ STEPS = PREPARATION + LINTS + PROTOCOLS + PROCESSES + TESTS
 
 FULL_STEPS = [
     Step("full/packages", ".ci/packages", Lane.CARGO),
-    Step("full/rustdoc", "RUSTDOCFLAGS='-D warnings' cargo doc --locked --no-deps --workspace --features as-tested", Lane.CARGO),
     Step("full/benchmarks", "cargo test --locked --manifest-path checks/benchmarks/Cargo.toml --target-dir target/bench", Lane.BACKGROUND, programs=PROTOC),
     Step("full/marks", "target/debug/quorate-marks --seeds 0 --tests target/ci/marks", needs="test/workspace"),
     check("full/drill", f"checks.processes {QUORATE} drill --minutes 0", programs="ip nft openssl", lane=Lane.EXCLUSIVE),

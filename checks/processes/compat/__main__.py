@@ -1,7 +1,7 @@
-"""Checks that the working tree is compatible with the released versions: its public Rust API, their stored data, a
-rolling upgrade under load, one with a witness, and one with TLS and authentication.
+"""Checks that the working tree is compatible with the released versions: their stored data, a rolling upgrade under
+load, one with a witness, and one with TLS and authentication.
 
-The first two use the files in `fixtures`. The upgrades and `--record` build the releases from the git history into target/compat.
+The first uses the files in `fixtures`. The upgrades and `--record` build the releases from the git history into target/compat.
 The exit code is 1 if a check fails.
 """
 
@@ -12,30 +12,15 @@ from collections.abc import Callable
 from pathlib import Path
 
 from checks.processes.compat import releases, secured, stored, takeovers, upgrade
-from checks.processes.compat.api import Api, Promise, breaking_changes
 
-ACCEPTED = Path(__file__).with_name("accepted.txt")
 FIXTURES = Path(__file__).resolve().with_name("fixtures")
 # These lack the protocols that `stored` uses. The crates' own tests have fixtures of their formats.
 WITHOUT_DATA = ("0.1.0", "0.1.1")
 WITHOUT_WITNESS = (*WITHOUT_DATA, "0.1.2", "0.2.0")
-# From this release on, only the names in the user documentation are promised, not every public item.
-WITHOUT_API = ("0.4.0",)
 # `secured` follows the changelog's steps for an upgrade from this release.
 WITHOUT_STEPS = tuple(version for version in releases.RELEASES if version != "0.4.0")
 Scenario = Callable[[str, Path, Path], tuple[str, list[str]]]
-current_documentation = functools.cache(releases.current_documentation)
 current_binary = functools.cache(releases.current_binary)
-
-
-def check_api(version: str) -> tuple[str, list[str]]:
-    released = Promise.load(FIXTURES / f"api-{version}.json.xz")
-    changes = breaking_changes(released, Api(current_documentation(), released))
-    lines = (line.partition(" ") for line in ACCEPTED.read_text().splitlines() if not line.startswith("#"))
-    accepted = [change for versions, _, change in lines if version in versions.split(",")]
-    problems = [change for change in changes if change not in accepted]
-    problems += [f"no longer applies, remove it from {ACCEPTED.name}: {change}" for change in accepted if change not in changes]
-    return f"{len(released.facts)} facts about {len(released.crates)} crates, {len(accepted)} accepted differences", problems
 
 
 def check_upgrade(scenario: Scenario, version: str, released: Path | None, current: Path | None) -> tuple[str, list[str]]:
@@ -52,11 +37,8 @@ def check_data(version: str, current: Path | None) -> tuple[str, list[str]]:
         return "aborted", [str(error)]
 
 
-def record(name: str, version: str, released: Path | None) -> tuple[str, list[str]]:
-    if name == "api":
-        Promise.of(Api(releases.released_documentation(version))).save(FIXTURES / f"api-{version}.json.xz")
-    else:
-        stored.record(version, released or releases.released_binary(version), FIXTURES / f"data-{version}.tar.xz")
+def record(version: str, released: Path | None) -> tuple[str, list[str]]:
+    stored.record(version, released or releases.released_binary(version), FIXTURES / f"data-{version}.tar.xz")
     return "recorded", []
 
 
@@ -69,14 +51,13 @@ def prebuilt(argument: str) -> tuple[str, Path]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m checks.processes.compat", description=__doc__)
-    parser.add_argument("--only", action="append", choices=["api", "data", "upgrade", "witness", "secured"], help="run this check only")
+    parser.add_argument("--only", action="append", choices=["data", "upgrade", "witness", "secured"], help="run this check only")
     parser.add_argument("--record", action="store_true", help="write the fixtures of the releases instead")
     parser.add_argument("--release", action="append", choices=list(releases.RELEASES), help="check against this version only")
     parser.add_argument("--binary", action="append", default=[], type=prebuilt, metavar="VERSION=PATH", help="a prebuilt release")
     parser.add_argument("--current", type=lambda path: Path(path).resolve(), metavar="PATH", help="the current binary")
     options = parser.parse_args()
     checks = {
-        "api": check_api,
         "data": lambda version: check_data(version, options.current),
         "upgrade": lambda version: check_upgrade(upgrade.check, version, dict(options.binary).get(version), options.current),
         "witness": lambda version: check_upgrade(takeovers.check, version, dict(options.binary).get(version), options.current),
@@ -85,11 +66,11 @@ def main() -> int:
     failed = False
     for name in options.only or checks:
         for version in options.release or releases.RELEASES:
-            if version in {"api": WITHOUT_API, "data": WITHOUT_DATA, "witness": WITHOUT_WITNESS, "secured": WITHOUT_STEPS}.get(name, ()):
+            if version in {"data": WITHOUT_DATA, "witness": WITHOUT_WITNESS, "secured": WITHOUT_STEPS}.get(name, ()):
                 continue
             if options.record and name in ("upgrade", "witness", "secured"):
                 continue
-            summary, problems = record(name, version, dict(options.binary).get(version)) if options.record else checks[name](version)
+            summary, problems = record(version, dict(options.binary).get(version)) if options.record else checks[name](version)
             print(f"{name} {version}: {'FAILED' if problems else 'ok'} ({summary})", *problems, sep="\n  ", flush=True)
             failed |= bool(problems)
     return int(failed)

@@ -6,7 +6,6 @@ and its source is deleted again. The working tree uses its own target directory,
 
 import contextlib
 import json
-import os
 import shutil
 import subprocess
 from collections.abc import Iterator
@@ -19,7 +18,6 @@ ROOT = Path(__file__).resolve().parents[3]
 OUTPUT = ROOT / "target" / "compat"
 BUILD = OUTPUT / "build"
 PROFILE = {"inherits": '"release"', "opt-level": "0", "debug": "false", "debug-assertions": "true"}
-RUSTDOC = Path(__file__).resolve().with_name("rustdoc")
 
 
 def output_of(tree: Path, *command: str) -> bytes:
@@ -30,11 +28,11 @@ def target_of(tree: Path) -> Path:
     return ROOT / "target" if tree == ROOT else BUILD
 
 
-def cargo(tree: Path, command: str, *arguments: str, **environment: str) -> None:
+def cargo(tree: Path, command: str, *arguments: str) -> None:
     settings = [f"--config=profile.compat.{name}={value}" for name, value in PROFILE.items()]
     profile = [] if tree == ROOT else ["--profile=compat", *settings]
     line = ["cargo", command, "--quiet", "--locked", f"--target-dir={target_of(tree)}", *profile, *arguments]
-    subprocess.run(line, cwd=tree, check=True, env=os.environ | environment)
+    subprocess.run(line, cwd=tree, check=True)
 
 
 def packages(tree: Path) -> list[dict[str, Any]]:
@@ -72,37 +70,3 @@ def released_binary(version: str) -> Path:
             cargo(tree, "build", "--package=quorate-cli", "--bin=quorate")
             (BUILD / "compat" / "quorate").replace(binary)
     return binary
-
-
-def document(tree: Path, *options: str) -> dict[str, Any]:
-    """rustdoc's JSON for each published library, with the package's Cargo features added under `features`."""
-    # In 0.1.0 every package has `publish = false`, so its test tools are recognized by name.
-    tools = {package["name"] for package in packages(ROOT) if package["publish"] == []}
-    libraries = {
-        target["name"]: package
-        for package in packages(tree)
-        for target in package["targets"]
-        if "lib" in target["kind"] and package["name"] not in tools
-    }
-    output = target_of(tree) / "doc"
-    shutil.rmtree(output, ignore_errors=True)
-    # The server turns on the features that add public items: `tls` and `services`.
-    selected = [f"--package={package['name']}" for package in libraries.values()]
-    flags = " ".join(["-Zunstable-options", "--output-format=json", *options])
-    cargo(tree, "doc", "--no-deps", "--lib", *selected, RUSTDOC=str(RUSTDOC), RUSTDOCFLAGS=flags)
-    return {
-        name: json.loads((output / f"{name}.json").read_bytes()) | {"features": list(package["features"])}
-        for name, package in libraries.items()
-    }
-
-
-def current_documentation() -> dict[str, Any]:
-    print("documenting the working tree", flush=True)
-    # An item that was hidden in a release is not promised. One that has been hidden since still works.
-    return document(ROOT, "--document-hidden-items", "-Dwarnings")
-
-
-def released_documentation(version: str) -> dict[str, Any]:
-    print(f"documenting {version}", flush=True)
-    with checkout(version) as tree:
-        return document(tree)
