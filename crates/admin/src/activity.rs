@@ -4,12 +4,6 @@ use crate::{Blob, Id, Millis, Missing};
 
 requests! {
     /// Reports the recent activity of all members. Needs `root`, but no leader.
-    "top" Read: TopRequest -> Top {
-        /// The most rows in each list; 10 by default, at most 100.
-        pub limit: Option<u32>,
-    }
-
-    /// The same call as [`TopRequest`], with the fields that its response has gained since version 0.1.2.
     "top" Read: ActivityRequest -> Activity {
         /// The most rows in each list; 10 by default, at most 100.
         pub limit: Option<u32>,
@@ -46,45 +40,6 @@ choices! {
         /// One that a later version has added.
         #[serde(other)]
         Unknown,
-    }
-}
-
-impl From<Top> for Activity {
-    fn from(top: Top) -> Activity {
-        let traffic = |load| Traffic {
-            load,
-            ..Traffic::default()
-        };
-        let rows = |loads: Vec<Load>| loads.into_iter().map(traffic).collect();
-        Activity {
-            window_seconds: top.window_seconds,
-            total: traffic(top.total),
-            prefixes: rows(top.prefixes),
-            clients: rows(top.clients),
-            users: rows(top.users),
-            slow_requests: top.slow_requests,
-            watcher_count: top.watcher_count,
-            watchers: top.watchers,
-            missing: top.missing,
-            ..Activity::default()
-        }
-    }
-}
-
-impl From<Activity> for Top {
-    fn from(activity: Activity) -> Top {
-        let loads = |rows: Vec<Traffic>| rows.into_iter().map(|row| row.load).collect();
-        Top {
-            window_seconds: activity.window_seconds,
-            total: activity.total.load,
-            prefixes: loads(activity.prefixes),
-            clients: loads(activity.clients),
-            users: loads(activity.users),
-            slow_requests: activity.slow_requests,
-            watcher_count: activity.watcher_count,
-            watchers: activity.watchers,
-            missing: activity.missing,
-        }
     }
 }
 
@@ -167,28 +122,6 @@ records! {
         pub protocol: Protocol,
         /// The number of its etcd watchers, ZooKeeper watches or blocked Consul queries.
         pub watchers: u64,
-    }
-
-    /// The fields of [`Activity`] that version 0.1.2 has.
-    Top {
-        /// The rates are averages over this many seconds.
-        pub window_seconds: f64,
-        /// All successful reads and writes. Its `name` is empty.
-        pub total: Load,
-        /// The busiest key prefixes.
-        pub prefixes: Vec<Load>,
-        /// The busiest client addresses.
-        pub clients: Vec<Load>,
-        /// The busiest users.
-        pub users: Vec<Load>,
-        /// The most recent slow requests, newest first.
-        pub slow_requests: Vec<SlowRequest>,
-        /// The number of watchers.
-        pub watcher_count: u64,
-        /// Watchers, those that lag most first.
-        pub watchers: Vec<Watcher>,
-        /// Members whose activity is not included.
-        pub missing: Vec<Missing>,
     }
 
     /// The requests for one prefix, or from one client or user.

@@ -41,7 +41,7 @@ pub mod zookeeper;
 pub use export::{Part, export, export_until};
 pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
 pub use live::{Granted, LiveCopy};
-pub use recover::{recover_and_bump, recover_with_bump};
+pub use recover::recover_and_bump;
 #[doc(hidden)]
 pub use recover_from::member_policy;
 

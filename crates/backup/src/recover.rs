@@ -16,19 +16,11 @@ use crate::archive::record_raised_revision;
 use crate::import::MAX_REVISION;
 use crate::replay::Replay;
 
-/// Turns the directory of a member of `cluster` into that of a new cluster's only member, and applies `bump`
+/// Turns the directory of a member into that of a new cluster's only member, and applies `bump`
 /// after the member's whole log. Also returns the new revision.
 ///
 /// # Errors
 /// As [`Recovery::run_and_amend`], and if the revision would become too large.
-pub fn recover_with_bump(dir: &Path, cluster: u64, bump: Bump) -> Result<(Recovered, i64), RecoverError> {
-    recover_and_bump(dir, Recovery::of(cluster), bump)
-}
-
-/// Like [`recover_with_bump`], with options.
-///
-/// # Errors
-/// As that function.
 pub fn recover_and_bump(
     dir: &Path,
     recovery: Recovery,

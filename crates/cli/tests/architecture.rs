@@ -34,6 +34,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         ],
     ),
     ("quorate-test-disk", &[]),
+    ("quorate-guide", &[]),
     (
         "quorate-conformance",
         &["quorate-base", "quorate-wal", "quorate", "quorate-test-disk"],
@@ -77,15 +78,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     (
         "quorate-replica",
-        &[
-            "quorate-admin",
-            "quorate-base",
-            "quorate",
-            "quorate-diagnostics",
-            "quorate-kv",
-            "quorate-member",
-            "quorate-proto",
-        ],
+        &["quorate", "quorate-diagnostics", "quorate-member"],
     ),
     (
         "quorate-member",

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use quorate_admin::activity::{Activity as Report, ClientMemory, Protocol, Top, Traffic, WatchingClient};
+use quorate_admin::activity::{Activity as Report, ClientMemory, Protocol, Traffic, WatchingClient};
 use quorate_admin::cluster::Counters;
 use quorate_env::HashMap;
 use tokio::time::Instant;
@@ -70,14 +70,6 @@ impl Diagnostics {
         rows.take_while(|row| row.bytes >= MIN_REPORTED_BYTES)
             .take(limit)
             .collect()
-    }
-
-    /// Like [`activity_report`](Diagnostics::activity_report), with the fields that version 0.1.2 has.
-    ///
-    /// # Errors
-    /// If the member is stopping.
-    pub async fn recent_activity(&self, root: &Root, limit: usize) -> Result<Top, Error> {
-        Ok(self.activity_report(root, limit).await?.into())
     }
 
     fn watching_clients(&self, etcd: HashMap<Client, u64>) -> Vec<WatchingClient> {
@@ -166,30 +158,23 @@ pub fn merge_reports(reports: &[Report], limit: usize) -> Report {
     merged
 }
 
-/// Like [`merge_reports`], with the fields that version 0.1.2 has.
-pub fn merge(reports: &[Top], limit: usize) -> Top {
-    merge_reports(&Vec::from_iter(reports.iter().cloned().map(Report::from)), limit).into()
-}
-
 #[cfg(test)]
 mod tests {
-    use quorate_admin::activity::Load;
-
     use super::*;
 
     #[test]
     fn a_name_that_is_second_on_every_member_can_be_first_in_the_sum() {
-        let load = |name: &'static str, writes| Load {
-            name: name.into(),
-            writes,
-            ..Load::default()
+        let load = |name: &'static str, writes| {
+            let mut row = Traffic::default();
+            (row.load.name, row.load.writes) = (name.into(), writes);
+            row
         };
-        let report = |own| Top {
-            total: load("", 5.0),
-            prefixes: vec![load(own, 3.0), load("shared", 2.0)],
-            ..Top::default()
+        let report = |own| {
+            let mut report = Report::default();
+            (report.total, report.prefixes) = (load("", 5.0), vec![load(own, 3.0), load("shared", 2.0)]);
+            report
         };
-        let merged = merge(&[report("a"), report("b")], 1);
+        let merged = merge_reports(&[report("a"), report("b")], 1);
         assert_eq!(merged.prefixes, [load("shared", 4.0)]);
         assert_eq!(merged.total, load("", 10.0));
     }

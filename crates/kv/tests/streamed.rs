@@ -35,6 +35,19 @@ fn collect(response: StreamedResponse, bytes: usize) -> ResponseOp {
     ResponseOp::from_parts(&mut parts(response, limits(bytes)).unwrap().into_iter()).unwrap()
 }
 
+/// Applies an entry as the member that answers it does. If the response is too large, the second result is the complete one.
+fn apply_bounded(
+    kv: &mut Kv,
+    at: LogId,
+    entry: &bytes::Bytes,
+) -> (Result<Applied, Error>, Option<StreamedResponse>) {
+    let EntryOutput { result, detail } = kv.apply_entry(at, entry, Returning::Detail);
+    match detail {
+        Some(Detail::Streamed(complete)) => (result, Some(*complete)),
+        _ => (result, None),
+    }
+}
+
 /// Precedes a transaction with a read that uses up the allowance of a quick one, so that all else is deferred.
 pub fn after_large_read(txn: TxnRequest) -> Command {
     let read = RangeRequest {
@@ -82,7 +95,7 @@ proptest! {
             let (at, command) = (LogId::new(1, index), command.encode());
             let expected = whole.apply(at, &command);
             skipped.apply_without_output(at, &command);
-            match bounded.apply_bounded(at, &command) {
+            match apply_bounded(&mut bounded, at, &command) {
                 (output, None) => prop_assert!(output == expected),
                 (_, Some(response)) => deferred.push((response, expected.unwrap().response)),
             }
@@ -185,7 +198,7 @@ fn a_large_delete_defers_its_previous_versions() {
         prev_kv: true,
     };
     let at = LogId::new(1, kv.applied().index.next().get());
-    let (_, response) = kv.apply_bounded(at, &Command::DeleteRange(delete).encode());
+    let (_, response) = apply_bounded(&mut kv, at, &Command::DeleteRange(delete).encode());
     let ResponseOp::DeleteRange(deleted) = collect(response.unwrap(), 50_000) else {
         panic!("another kind of response");
     };
@@ -222,6 +235,6 @@ fn a_write_with_a_small_response_keeps_no_view() {
         ..TxnRequest::default()
     };
     let at = LogId::new(1, kv.applied().index.next().get());
-    let (output, deferred) = kv.apply_bounded(at, &Command::Txn(txn).encode());
+    let (output, deferred) = apply_bounded(&mut kv, at, &Command::Txn(txn).encode());
     assert!(output.is_ok() && deferred.is_none());
 }

@@ -1,8 +1,6 @@
 //! Pairs the hashes that members have sampled after the same entries, for the node's divergence detector. A difference
 //! means that the state machine is not deterministic, or that a member began with another state.
 
-mod released;
-
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_base::{Index, NodeId};
@@ -156,6 +154,27 @@ fn push(samples: &mut VecDeque<(Index, u64)>, sample: (Index, u64)) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::repair::Sources;
+    use crate::repair::detector::Finding;
+
+    impl StateHashes {
+        /// Whether the members that may agree with member 1 are no quorum.
+        fn is_in_minority(&self, config: &Membership) -> bool {
+            self.comparison(config, NodeId(1), Index::ZERO)
+                .standing(&Sources::default())
+                != Standing::Plausible
+        }
+
+        fn is_outvoted(&self, config: &Membership) -> bool {
+            self.comparison(config, NodeId(1), Index::ZERO)
+                .finding(&Sources::default())
+                == Finding::Outvoted
+        }
+
+        fn may_lose(&self, config: &Membership) -> bool {
+            self.comparison(config, NodeId(1), Index::ZERO).may_lose()
+        }
+    }
 
     const PEERS: [NodeId; 2] = [NodeId(2), NodeId(3)];
 
@@ -169,18 +188,19 @@ mod tests {
         for peer in PEERS {
             hashes.compare(peer, Index(8), 2);
         }
-        assert!(hashes.outvoted_by(&config).is_some());
-        assert!(!hashes.has_majority(&config));
-        assert!(hashes.may_have_majority(&config, NodeId(1)));
+        assert!(hashes.is_in_minority(&config));
+        assert!(!hashes.is_outvoted(&config));
+        assert!(hashes.may_lose(&config));
         hashes.compare(NodeId(4), Index(8), 1);
-        assert!(!hashes.may_have_majority(&config, NodeId(1)));
+        assert!(!hashes.may_lose(&config));
     }
 
     #[test]
-    fn a_majority_has_one_hash_after_one_entry() {
+    fn a_majority_agrees_after_every_compared_entry() {
         // The samples are (peer, index, hash).
         for (voters, samples, expected) in [
-            (3, [(2, 4, 1), (3, 4, 2), (2, 8, 3), (3, 8, 3)], true),
+            (3, [(2, 4, 1), (3, 4, 1), (2, 8, 3), (3, 8, 3)], true),
+            (3, [(2, 4, 1), (3, 4, 2), (2, 8, 3), (3, 8, 3)], false),
             (5, [(2, 4, 1), (3, 4, 1), (2, 8, 2), (4, 8, 2)], false),
         ] {
             let mut hashes = StateHashes::default();
@@ -190,7 +210,7 @@ mod tests {
                 hashes.compare(NodeId(peer), Index(index), hash);
             }
             let config = Membership::of((1..=voters).map(NodeId));
-            assert_eq!(hashes.has_majority(&config), expected, "{samples:?}");
+            assert_eq!(hashes.is_outvoted(&config), expected, "{samples:?}");
         }
     }
 
@@ -206,24 +226,25 @@ mod tests {
         assert_eq!(hashes.record(Index(8), 1), [PEERS[0]]);
         assert!(!hashes.compare(PEERS[0], Index(8), 2), "reported once");
         assert!(!hashes.compare(PEERS[1], Index(6), 2), "no own hash there");
-        assert_eq!(hashes.outvoted_by(&config), None);
+        assert!(!hashes.is_in_minority(&config));
         assert!(hashes.compare(PEERS[1], Index(8), 2));
         let both = BTreeMap::from(PEERS.map(|peer| (peer, Index(8))));
-        assert_eq!(hashes.outvoted_by(&config), Some(&both));
+        assert_eq!(hashes.differing(), &both);
+        assert!(hashes.is_in_minority(&config));
 
-        assert!(hashes.may_have_majority(&config, NodeId(1)));
-        assert!(hashes.has_majority(&config));
+        assert!(hashes.may_lose(&config));
+        assert!(hashes.is_outvoted(&config));
         hashes.record(Index(12), 1);
         hashes.compare(PEERS[0], Index(12), 2);
         hashes.compare(PEERS[1], Index(12), 3);
-        assert!(!hashes.may_have_majority(&config, NodeId(1)), "all three differ");
+        assert!(!hashes.may_lose(&config), "all three differ");
 
         hashes.record(Index(16), 5);
         assert!(
             !hashes.compare(PEERS[1], Index(16), 5),
             "a snapshot has repaired it"
         );
-        assert_eq!(hashes.outvoted_by(&config), None);
+        assert!(!hashes.is_in_minority(&config));
     }
 
     /// A peer that replays its log, or answers an old request, sends such a hash.
@@ -256,12 +277,8 @@ mod tests {
             }
             let count = |ids: &[u64]| ids.iter().filter(|id| differs(**id)).count();
             let (new, old) = (count(&[2, 3]), count(&[2, 4, 5]));
-            assert_eq!(
-                hashes.outvoted_by(&config).is_some(),
-                new == 2 || old >= 2,
-                "{set:b}"
-            );
-            assert_eq!(hashes.has_majority(&config), new == 2 && old == 3, "{set:b}");
+            assert_eq!(hashes.is_in_minority(&config), new == 2 || old >= 2, "{set:b}");
+            assert_eq!(hashes.is_outvoted(&config), new == 2 && old == 3, "{set:b}");
         }
     }
 }

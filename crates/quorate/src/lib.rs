@@ -196,14 +196,6 @@ pub use repair::{Absence, Audit, CompareError, Repair, RepairObstacle, RepairPha
 pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
 pub use witness::{WitnessError, WitnessProblem, WitnessRequest, WitnessStatus, WitnessStore};
 
-/// The former name of [`PeerRequest`].
-#[deprecated = "renamed to `PeerRequest`"]
-pub type Ask = PeerRequest;
-
-/// The former name of [`PeerRequestError`]. It is not a type alias, since `use AskError::*` has to work, too.
-#[doc(hidden)]
-pub use error::PeerRequestError as AskError;
-
 /// The code in the guides is compiled as tests, and run where possible.
 #[cfg(doctest)]
 mod guide {

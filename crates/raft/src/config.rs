@@ -36,10 +36,6 @@ pub struct Membership {
     pub level: u32,
 }
 
-/// The former name of [`Membership`].
-#[deprecated(note = "use `Membership`")]
-pub type Config = Membership;
-
 /// One part of a membership change. All parts of a change take effect together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Change {

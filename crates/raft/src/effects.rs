@@ -124,13 +124,6 @@ pub enum Timer {
     FastElection,
 }
 
-impl Timer {
-    /// The former name of [`Timer::FastElection`].
-    #[allow(non_upper_case_globals)]
-    #[deprecated(note = "use `FastElection`")]
-    pub const Haste: Timer = Timer::FastElection;
-}
-
 /// What to do with a timer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Arm {

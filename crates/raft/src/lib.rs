@@ -61,8 +61,6 @@ mod snapshot;
 mod status;
 pub mod witness;
 
-#[allow(deprecated)]
-pub use crate::config::Config;
 pub use crate::config::{BadChange, Change, Membership, Promote};
 pub use crate::core::{Limits, Restored};
 pub use crate::effects::{

@@ -46,10 +46,4 @@ impl Raft {
     pub fn forget_fast_election_steps(&mut self) {
         fast_election::forget_steps(&mut self.core);
     }
-
-    /// The former name of [`forget_fast_election_steps`](Raft::forget_fast_election_steps).
-    #[deprecated(note = "use `forget_fast_election_steps`")]
-    pub fn forget_haste_steps(&mut self) {
-        self.forget_fast_election_steps();
-    }
 }

@@ -25,7 +25,6 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
-mod released;
 mod replica;
 
 pub use quorate_diagnostics::{Diagnostics, MemberStatus, Reporter, StatusReader, activity, history, revert};

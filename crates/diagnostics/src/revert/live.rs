@@ -116,23 +116,10 @@ fn check_revisions(scan: &Scan, revert: &RevertRequest) -> Result<(), Error> {
 }
 
 impl Diagnostics {
-    /// Compares a prefix with an earlier state.
+    /// Compares a prefix with an earlier state, including ACLs and other attributes.
     ///
     /// # Errors
     /// If the caller may not read and write the whole prefix, there is no leader, or the state is not available.
-    pub async fn preview_revert(
-        &self,
-        caller: &Caller,
-        request: PreviewRequest,
-        progress: &Reporter,
-    ) -> Result<Preview, Error> {
-        Ok(self.detailed_preview(caller, request, progress).await?.preview)
-    }
-
-    /// Like [`preview_revert`](Diagnostics::preview_revert), with the changes of ACLs and other attributes.
-    ///
-    /// # Errors
-    /// As for that method.
     pub async fn detailed_preview(
         &self,
         caller: &Caller,
@@ -167,7 +154,7 @@ impl Diagnostics {
     /// Writes the difference that a preview has shown. Repeating the call after an error continues it.
     ///
     /// # Errors
-    /// As for [`preview_revert`](Diagnostics::preview_revert) and [`txn`](quorate_member::Etcd::txn). After the first
+    /// As for [`detailed_preview`](Diagnostics::detailed_preview) and [`txn`](quorate_member::Etcd::txn). After the first
     /// transaction, every error says that the revert was partly applied.
     pub async fn revert(
         &self,

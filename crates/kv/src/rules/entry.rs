@@ -99,24 +99,6 @@ impl Kv {
         self.apply_entry(at, command, Returning::NoKeys).result
     }
 
-    /// Like [`apply`](StateMachine::apply), but reads at most 2 MiB of keys and values. If the
-    /// response has more, it is incomplete, and the second result is the complete one.
-    pub fn apply_bounded(
-        &mut self,
-        at: LogId,
-        command: &Bytes,
-    ) -> (Result<Applied, Error>, Option<StreamedResponse>) {
-        // Other commands have no keys in their responses, and callers expect their details in the `take_` methods.
-        if Kind::of(command) != Kind::Etcd {
-            return (self.apply(at, command), None);
-        }
-        let EntryOutput { result, detail } = self.apply_entry(at, command, Returning::Detail);
-        match detail {
-            Some(Detail::Streamed(complete)) => (result, Some(*complete)),
-            _ => (result, None),
-        }
-    }
-
     /// Like [`apply`](StateMachine::apply), for a command that an etcd server has accepted. It does not check
     /// transactions. The copy of a live cluster makes one transaction of each revision, and etcd has
     /// revisions that both put and delete a key, which the check refuses.

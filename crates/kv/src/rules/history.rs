@@ -14,16 +14,15 @@ use crate::rules::range::{Reader, event};
 use crate::store::chain::Place;
 use crate::store::row::{Change, Changes};
 use crate::types::{Event, EventKind};
-use crate::watch::{EventFilter, History, HistoryWanted, event_bytes};
+use crate::watch::{History, HistoryWanted, event_bytes};
 
 impl Reader<'_> {
-    /// Reads the events of whole revisions that pass `filter`, until they have about `wanted.max_bytes`. It stops
+    /// Reads the events of whole revisions, until they have about `wanted.max_bytes`. It stops
     /// before a revision with more than `revision_bytes`, and returns `None` if that is the first one.
     pub(crate) fn history(
         &self,
         wanted: HistoryWanted,
         revision_bytes: usize,
-        filter: EventFilter<'_>,
     ) -> Result<Option<History>, Error> {
         let mut history = History {
             from: wanted.from.max(self.compacted),
@@ -48,14 +47,6 @@ impl Reader<'_> {
                 (current, events_before, bytes_before) = (Some(main), history.events.len(), bytes);
             }
             let change = row.value()?;
-            let kind = if change.put.is_some() {
-                EventKind::Put
-            } else {
-                EventKind::Delete
-            };
-            if !filter(kind, &change.key) {
-                continue;
-            }
             let event = self.past_event(row.key, change, wanted.prev_kv, &self.horizons())?;
             bytes += event_bytes(&event);
             history.events.push(Arc::new(event));

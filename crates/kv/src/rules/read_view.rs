@@ -20,7 +20,6 @@ use crate::store::row::Leases;
 use crate::store::table::Table;
 use crate::store::view::{Layers, View};
 use crate::types::{RangeRequest, RangeResponse, TxnRequest, TxnResponse};
-use crate::watch::{HistoryWanted, Laggards, Portion};
 use crate::zookeeper::Listings;
 
 /// The state at one moment, made by [`Kv::read_view`](crate::Kv::read_view).
@@ -118,18 +117,6 @@ impl ReadView {
     /// If it is not read-only.
     pub fn txn_read(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
         unlimited(self.reader().txn_read(request, Work::UNLIMITED))
-    }
-
-    /// Reads an oversized revision for as many of its watchers as `max_bytes` allow.
-    pub fn portion(&self, laggards: Laggards, max_bytes: usize) -> Result<Portion, Error> {
-        laggards.portion(self.horizons(), |from, prev_kv, filter| {
-            let one_revision = HistoryWanted {
-                from,
-                max_bytes: 0,
-                prev_kv,
-            };
-            self.reader().history(one_revision, max_bytes, filter)
-        })
     }
 
     /// The keys attached to a lease, in order; `None` if there is no such lease.

@@ -17,7 +17,6 @@ use super::cursor::SharedOutline;
 use super::events::Piece;
 use super::groups::{Filter, Groups};
 use super::meter::Meter;
-use super::oversized::{Laggards, Portion};
 use super::stream::{Kind, Stream};
 use super::{HistoryWanted, HubOptions, StreamId, WatchRequest, WatchResponse, work};
 use crate::keyspace::Horizons;
@@ -438,56 +437,12 @@ impl Hub {
         self.readers.remove(&(next, key));
     }
 
-    /// The watchers that need `revision` next, if that is too large to read for all at once.
-    pub fn laggards(&self, revision: i64) -> Laggards {
-        let readers = self.readers.range((revision, 0)..=(revision, u64::MAX));
-        let idle = self
-            .idle
-            .watchers
-            .iter()
-            .filter(|_| self.idle.next() == Some(revision));
-        let watchers = readers.map(|(_, key)| key).chain(idle);
-        let groups: BTreeSet<u64> = watchers.map(|key| self.watchers[key].group).collect();
-        let with_filter = |group| (group, self.groups[group].filter.clone());
-        let groups = groups.into_iter().map(with_filter).collect();
-        Laggards { revision, groups }
-    }
-
-    /// Delivers a portion of an oversized revision. If it is too large, its watchers are canceled for `reason` as
-    /// if the revision were compacted, so that their clients read the current state. Returns how many are.
-    pub fn portion(&mut self, portion: &Portion, reason: &'static str) -> usize {
-        self.observe(&portion.horizons);
-        self.wake_all();
-        if let Some(history) = &portion.history {
-            self.history_for(history, None, |group| portion.groups.contains(&group));
-            return 0;
-        }
-        let readers = self
-            .readers
-            .range((portion.revision, 0)..=(portion.revision, u64::MAX));
-        let is_affected = |key: &u64| portion.groups.contains(&self.watchers[key].group);
-        let canceled: Vec<u64> = readers.map(|(_, key)| *key).filter(is_affected).collect();
-        for key in &canceled {
-            self.end(*key, |response| {
-                (response.compact_revision, response.cancel_reason) = (portion.revision + 1, reason);
-            });
-        }
-        self.answer_waiting();
-        canceled.len()
-    }
-
     /// Delivers a part of history.
     pub fn history(&mut self, history: &History) {
-        self.history_for(history, None, |_| true);
+        self.history_for(history, None);
     }
 
-    /// Delivers a part of history to the groups for which it has all events.
-    fn history_for(
-        &mut self,
-        history: &History,
-        part: Option<&HistoryPart>,
-        is_complete_for: impl Fn(u64) -> bool,
-    ) {
+    fn history_for(&mut self, history: &History, part: Option<&HistoryPart>) {
         self.compacted = self.compacted.max(history.compacted);
         self.cancel_compacted();
         let epoch = part.map(|part| &part.epoch).zip(self.pool);
@@ -503,7 +458,6 @@ impl Hub {
             .readers
             .range((history.from, 0)..=(history.through, u64::MAX))
             .map(|(_, key)| *key)
-            .filter(|key| is_complete_for(self.watchers[key].group))
             .filter(|key| history.prev_kv || !self.filter_of(key).prev_kv)
             .collect();
         self.sweep.pass(history);

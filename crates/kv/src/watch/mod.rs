@@ -23,7 +23,6 @@ mod hub;
 mod matcher;
 mod meter;
 mod outline;
-mod oversized;
 mod stream;
 mod work;
 
@@ -34,8 +33,6 @@ pub use events::Events;
 pub use hub::{Backlog, Hub};
 pub use meter::{Charge, Meter};
 pub(crate) use outline::Outline;
-pub(crate) use oversized::EventFilter;
-pub use oversized::{Laggards, Portion};
 #[doc(hidden)]
 pub use {
     batch::HistoryPart,

@@ -566,12 +566,6 @@ impl<S: StateMachine> Handle<S> {
         self.shared.requests.serve()
     }
 
-    /// The former name of [`peer_requests`](Handle::peer_requests).
-    #[deprecated = "renamed to `peer_requests`"]
-    pub fn serve_asks(&self) -> mpsc::Receiver<PeerRequest> {
-        self.peer_requests()
-    }
-
     /// A reader of the entries that this node has applied.
     pub fn log_reader(&self) -> LogReader {
         LogReader::new(self.shared.log.clone())

@@ -21,21 +21,18 @@ use crate::host::work::Report;
 const LEADERLESS: u32 = 3;
 
 impl Rejoin {
-    /// Completes when the node must be shut down because its cluster has a successor or a fork that leads, if it `may_stop`.
+    /// Completes when the node must be shut down because its cluster has a successor or a fork that leads.
     pub(super) async fn monitor<S: StateMachine>(
         &mut self,
         node: &Handle<S>,
         transport: Arc<dyn Transport>,
         had_leader: &mut bool,
-        may_stop: bool,
     ) {
         let features = self.features;
-        if may_stop {
-            node.shared().is_supervised.send_replace(true);
-        }
+        node.shared().is_supervised.send_replace(true);
         let proven = tokio::select! {
             biased;
-            cause = meet_successor(node, &transport, features), if may_stop => Some(cause),
+            cause = meet_successor(node, &transport, features) => Some(cause),
             () = self.diagnose(node, &transport, had_leader) => None,
         };
         let status = node.status();

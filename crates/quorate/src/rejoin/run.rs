@@ -74,8 +74,14 @@ impl Rejoin {
             // A start is never canceled, since its work on the directory would continue.
             let node = match service.start(joined).await {
                 Ok(node) => node,
-                Err(error) if self.start_failed(&error) => continue,
-                Err(error) => return Err(self.cannot_start(error)),
+                Err(error) => {
+                    let fault = Fault::of_start(&error);
+                    if !fault.is_loss() {
+                        return Err(self.cannot_start(error));
+                    }
+                    self.loss = Some(fault);
+                    continue;
+                }
             };
             let mut had_leader = false;
             let (ended, is_superseded) = tokio::select! {
@@ -85,7 +91,7 @@ impl Rejoin {
                     let ended = service.shutdown().await;
                     return ended.map_err(|fatal| self.stopped(Fault::of_node(&node, &fatal), fatal, &node.status()));
                 }
-                () = self.monitor(&node, peers, &mut had_leader, true) => (service.shutdown().await, true),
+                () = self.monitor(&node, peers, &mut had_leader) => (service.shutdown().await, true),
             };
             match ended {
                 // Whatever has failed during the shutdown, the next admission must record this.

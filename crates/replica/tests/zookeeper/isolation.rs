@@ -281,9 +281,10 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
     assert_eq!(
         replica
             .diagnostics()
-            .preview_revert(&guest, preview, progress)
+            .detailed_preview(&guest, preview, progress)
             .await
             .unwrap()
+            .preview
             .reserved
             .count,
         0

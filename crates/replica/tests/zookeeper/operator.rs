@@ -150,9 +150,10 @@ async fn a_revert_of_all_keys_skips_the_tree_and_says_so() {
         };
         let preview = replica
             .diagnostics()
-            .preview_revert(anyone, request, progress)
+            .detailed_preview(anyone, request, progress)
             .await
-            .unwrap();
+            .unwrap()
+            .preview;
         assert_eq!((preview.creates, preview.updates, preview.deletes), (0, 0, 2));
         assert_eq!(
             (preview.sample.len(), preview.leased.count, preview.atomic),
@@ -256,8 +257,9 @@ async fn mass_deletes_of_nodes_are_reported_for_each_revision() {
         ])
         .await;
     one.propose(Command::Close(WRITER)).await;
-    let events = quorate_replica::events::merge([one.replica.common().recent_events(&root, 0, 100)], 100);
-    let mut messages: Vec<_> = events.into_iter().map(|event| event.message).collect();
+    let events =
+        quorate_replica::events::merge_detailed([one.replica.common().recent_events(&root, 0, 100)], 100);
+    let mut messages: Vec<_> = events.into_iter().map(|it| it.event.message).collect();
     messages.retain(|message| message.contains("deleted"));
     messages.sort();
     let expected = [
@@ -307,15 +309,18 @@ async fn requests_count_under_the_prefix_of_their_data() {
     let top = one
         .replica
         .diagnostics()
-        .recent_activity(&root, 10)
+        .activity_report(&root, 10)
         .await
         .unwrap();
     for (rows, name) in [
         (top.prefixes, "__quorate/zk/data/app/"),
         (top.clients, "127.0.0.1"),
     ] {
-        assert_eq!((rows.len(), &rows[0].name), (1, &name.into()));
-        assert!(rows[0].writes > rows[0].reads && rows[0].reads > 0.0, "{rows:?}");
+        assert_eq!((rows.len(), &rows[0].load.name), (1, &name.into()));
+        assert!(
+            rows[0].load.writes > rows[0].load.reads && rows[0].load.reads > 0.0,
+            "{rows:?}"
+        );
     }
     one.stop().await;
 }

@@ -8,7 +8,7 @@ use quorate_server::ServerConfig;
 use quorate_server::backup::archive::{
     Archive, Cause, Moment, Proof, Recovery, Timeline, delete_timeline, timelines,
 };
-use quorate_server::backup::{Bump, recover_with_bump};
+use quorate_server::backup::{Bump, recover_and_bump};
 
 use crate::archive::{archived, fails_again, failures, now, saved};
 use crate::gateway::metric_if_there;
@@ -431,7 +431,12 @@ async fn a_raised_revision_is_a_gap_only_if_a_write_was_not_archived() {
         let one = One::start_with(|config| config.data_dir = site.dir("data")).await;
         put_keys(&one, "unarchived", unarchived, "v").await;
         stop(one).await;
-        recover_with_bump(&site.dir("data"), 77, Bump::by(1000)).expect("recovered");
+        recover_and_bump(
+            &site.dir("data"),
+            quorate::recover::Recovery::of(77),
+            Bump::by(1000),
+        )
+        .expect("recovered");
         site.session("data", "new", 0).await;
         let [old, new] = &site.timelines().await[..] else {
             panic!("two timelines")

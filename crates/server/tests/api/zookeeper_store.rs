@@ -446,13 +446,16 @@ async fn the_activity_view_and_the_apply_times_include_zookeeper_clients() {
     client.ok(client::create("/app", "data", PERSISTENT)).await;
     client.ok(client::get_data("/app", false)).await;
     let (_, top) = post(one.address, "/admin/v1/top", "{}").await;
-    let top: quorate_admin::activity::Top = serde_json::from_str(&top).expect(&top);
+    let top: quorate_admin::activity::Activity = serde_json::from_str(&top).expect(&top);
     for (rows, name) in [
         (top.prefixes, "__quorate/zk/data/app"),
         (top.clients, "127.0.0.1"),
     ] {
-        assert_eq!((rows.len(), &rows[0].name), (1, &name.into()));
-        assert!(rows[0].reads > 0.0 && rows[0].written_bytes > 0.0, "{rows:?}");
+        assert_eq!((rows.len(), &rows[0].load.name), (1, &name.into()));
+        assert!(
+            rows[0].load.reads > 0.0 && rows[0].load.written_bytes > 0.0,
+            "{rows:?}"
+        );
     }
     let series = r#"etcd_server_apply_duration_seconds_count{op="ZooKeeper",success="true",version="v3"}"#;
     assert_eq!(crate::gateway::metric(one.address, series).await, "2");

@@ -194,7 +194,7 @@ impl Hub {
         if part.is_oversized && self.oversized.as_ref().is_none_or(|(last, _)| *last != id) {
             self.oversized = Some((id, Arc::new(Mutex::new(Arc::new(Outline::unread(id.0))))));
         }
-        self.history_for(&part.history, Some(part), |_| true);
+        self.history_for(&part.history, Some(part));
     }
 
     /// The span that was last taken from a stream is compacted from `revision` on. Its watcher falls back to that

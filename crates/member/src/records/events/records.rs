@@ -161,14 +161,6 @@ pub(super) fn latest(mut records: Vec<Record>, since: Millis, limit: usize) -> V
 
 /// Merges the members' [latest events](crate::Common::recent_events) and returns at most `limit`, newest first.
 /// Of an event that several have recorded, the earliest copy is kept, because a member may apply an entry late.
-pub fn merge(members: impl IntoIterator<Item = Vec<Record>>, limit: usize) -> Vec<Event> {
-    merge_detailed(members, limit)
-        .into_iter()
-        .map(|detailed| detailed.event)
-        .collect()
-}
-
-/// Like [`merge`], with the topics.
 pub fn merge_detailed(members: impl IntoIterator<Item = Vec<Record>>, limit: usize) -> Vec<DetailedEvent> {
     let oldest_first = members.into_iter().flat_map(|records| records.into_iter().rev());
     let mut all: Vec<Record> = oldest_first.collect();
@@ -228,9 +220,9 @@ mod tests {
         assert_eq!(times(&latest(records.to_vec(), 0, 1)), [7]);
 
         let lagging = vec![alarm(8, Some("a")), alarm(7, None)];
-        let merged = merge([lagging, latest(records.to_vec(), 0, 9)], 9);
+        let merged = merge_detailed([lagging, latest(records.to_vec(), 0, 9)], 9);
         assert_eq!(
-            merged.iter().map(|event| event.time).collect::<Vec<_>>(),
+            merged.iter().map(|it| it.event.time).collect::<Vec<_>>(),
             [7, 7, 2, 1]
         );
     }
