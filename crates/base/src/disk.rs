@@ -106,9 +106,16 @@ pub trait DiskFile: Send + Sync + Debug + 'static {
     /// Fills `buf` from `offset`. The error is [`io::ErrorKind::UnexpectedEof`] if the file ends before.
     fn read_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()>;
 
+    /// Like [`read_at`](DiskFile::read_at), but from the medium, even if the operating system caches these bytes.
+    /// Scrubs use it. A file that wraps another one must forward it.
+    fn read_uncached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        // An error of this method counts as damage, and a cache that cannot be dropped is none.
+        let _ = self.drop_cache(offset, buf.len() as u64);
+        self.read_at(offset, buf)
+    }
+
     /// Drops these bytes from the operating system's cache where possible, so that the next read comes from the
-    /// medium. Data that is not durable yet stays, and so may cache pages (up to 2 MiB on Linux) that extend
-    /// beyond the range.
+    /// medium. Data that is not durable yet stays.
     fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
         let _ = (offset, len);
         Ok(())

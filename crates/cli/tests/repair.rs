@@ -382,6 +382,50 @@ async fn a_scrub_does_not_stop_a_single_member_whose_damage_is_not_cached() {
     quorate_until_ok(&["put", "other", "1", "--endpoints", &server.url()]).await;
 }
 
+/// The bytes that a process or thread has read from disks, and not from the page cache.
+fn read_from_disk(process: &str) -> Option<u64> {
+    let counters = fs::read_to_string(format!("/proc/{process}/io")).ok()?;
+    counters
+        .lines()
+        .find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
+}
+
+#[tokio::test]
+async fn a_scrub_reads_the_disk_although_the_files_are_cached() {
+    const VALUES: u64 = 8 << 20;
+    let mut server = single("repair-cached", &["--scrub-interval=0"]).await;
+    let mut kv = server.kv().await;
+    for key in 0..VALUES >> 18 {
+        let put = quorate_proto::etcdserverpb::PutRequest {
+            key: key.to_string().into(),
+            value: vec![b'v'; 1 << 18].into(),
+            ..Default::default()
+        };
+        kv.put(put).await.unwrap();
+    }
+    drop(kv);
+    server.terminate();
+    server.wait_for_end().await;
+    // Read-ahead caches the store in large folios, as a copy of the directory does.
+    let (store, before) = (server.data_dir.join("store"), read_from_disk("thread-self"));
+    let mut file = fs::File::open(store).unwrap();
+    rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed).unwrap();
+    std::io::copy(&mut file, &mut std::io::sink()).unwrap();
+    if read_from_disk("thread-self") == before {
+        return crate::common::skip("the kernel does not count the reads of this file system");
+    }
+
+    server.start_and_serve().await;
+    let read = || read_from_disk(&server.pid().to_string()).unwrap();
+    let before = read();
+    assert_eq!(run("scrub", &server).0, 0);
+    let read = read() - before;
+    assert!(
+        read >= 2 * VALUES,
+        "the log and the store each have the values, but it read {read} bytes"
+    );
+}
+
 #[tokio::test]
 async fn a_single_member_resumes_its_scrub_and_only_reports_damage() {
     let mut server = single("repair-single", &[]).await;

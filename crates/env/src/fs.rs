@@ -5,6 +5,8 @@ mod directory;
 mod lock;
 mod real;
 mod release;
+#[cfg(target_os = "linux")]
+mod uncached;
 
 use std::ffi::OsString;
 use std::fmt::Debug;

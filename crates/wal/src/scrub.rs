@@ -9,9 +9,6 @@ use crate::format::{self, SECTOR, SUMS};
 use crate::log::Wal;
 use crate::segment::Segment;
 
-/// The cache drops only whole pages. These are the largest ones, and the largest that preallocation creates.
-const CACHE_PAGES: (u64, u64) = (2 << 20, 32 << 10);
-
 /// How far a pass over the log has come. The default is the beginning. It converts to numbers and back, so that it
 /// can be saved; a position of another log counts as the beginning.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -177,17 +174,8 @@ impl ScrubStep {
         }
     }
 
-    /// Reads frames from the medium. Unused space stays in the page cache, where appends need it.
     fn read(&self, offset: u32, length: u32) -> Result<bytes::Bytes, Fault> {
-        if !self.from.is_unused {
-            let (large, small) = CACHE_PAGES;
-            let from = u64::from(offset) / large * large;
-            let to = u64::from(offset + length).next_multiple_of(large);
-            let to = to.min(u64::from(self.end).next_multiple_of(small));
-            // If the cache cannot be dropped, its content is still worth checking.
-            let _ = self.segment.file.drop_cache(from, to - from);
-        }
-        let read = self.segment.read(offset, length);
+        let read = self.segment.read_uncached(offset, length);
         read.map_err(|error| (offset, error.to_string()))
     }
 
@@ -265,8 +253,9 @@ mod tests {
     struct Cached(Arc<dyn DiskFile>);
 
     impl DiskFile for Cached {
-        fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
-            self.0.write_at(offset, &vec![0x5a; len as usize])
+        fn read_uncached_at(&self, _: u64, buf: &mut [u8]) -> io::Result<()> {
+            buf.fill(0x5a);
+            Ok(())
         }
         fn len(&self) -> io::Result<u64> {
             self.0.len()
@@ -286,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_are_read_from_the_medium_and_unused_space_from_the_cache() {
+    fn frames_and_unused_space_are_read_from_the_medium() {
         let options = Options {
             segment_bytes: 32 << 10,
             ..Options::new(1)
@@ -296,7 +285,7 @@ mod tests {
         let frames = wal.scrub(ScrubPosition::default()).run(0).next.unwrap();
         let unused = wal.scrub(frames).run(0).next.unwrap();
         wal.active.file = Arc::new(Cached(wal.active.file.clone()));
-        assert!(wal.scrub(unused).run(0).finding.is_none());
+        assert!(wal.scrub(unused).run(0).finding.is_some());
         assert!(wal.scrub(frames).run(0).finding.is_some());
     }
 

@@ -163,6 +163,15 @@ impl Segment {
         Ok(Bytes::from(bytes))
     }
 
+    /// Reads from the medium, and not from the operating system's cache.
+    pub(crate) fn read_uncached(&self, offset: u32, length: u32) -> Result<Bytes, DiskError> {
+        let mut bytes = vec![0; length as usize];
+        self.file
+            .read_uncached_at(u64::from(offset), &mut bytes)
+            .map_err(DiskError::new("read", &self.name()))?;
+        Ok(Bytes::from(bytes))
+    }
+
     /// Writes zeros from `offset` to the end. They are durable after the next sync.
     pub(crate) fn write_zeros(&self, mut offset: u32) -> Result<(), DiskError> {
         while offset < self.length {

@@ -233,17 +233,13 @@ impl DiskFile for OpenFile {
     }
 
     #[cfg(target_os = "linux")]
+    fn read_uncached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        super::uncached::read_at(&self.0, offset, buf)
+    }
+
+    #[cfg(target_os = "linux")]
     fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
-        // Without a length, the call would drop the rest of the file.
-        let Some(len) = std::num::NonZeroU64::new(len) else {
-            return Ok(());
-        };
-        Ok(rustix::fs::fadvise(
-            &self.0,
-            offset,
-            Some(len),
-            rustix::fs::Advice::DontNeed,
-        )?)
+        super::uncached::drop_cache(&self.0, offset, len)
     }
 
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {

@@ -99,6 +99,10 @@ impl DiskFile for RecordingFile {
         self.file.read_at(offset, buf)
     }
 
+    fn read_uncached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.file.read_uncached_at(offset, buf)
+    }
+
     fn write_at(&self, offset: u64, data: &[u8]) -> io::Result<()> {
         self.disk.written(self.file.write_at(offset, data))
     }

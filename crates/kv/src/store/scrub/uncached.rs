@@ -1,4 +1,4 @@
-//! A file that is read from the disk and not from the operating system's cache, where that is possible.
+//! A file that is read from the disk and not from the operating system's cache.
 //!
 //! Each such read waits for the disk, and redb reads a page at a time. But most pages follow each other in the file,
 //! so this reads ahead, and further the longer that proves useful. The bytes that are asked for must not change meanwhile.
@@ -48,10 +48,8 @@ impl Uncached {
     }
 
     fn read_from_disk(&self, start: u64, len: u64) -> io::Result<Window> {
-        // If this fails, the cached copy is verified, as by any other read.
-        let _ = self.file.drop_cache(start, len.next_multiple_of(BLOCK));
         let mut bytes = vec![0; len as usize];
-        self.file.read_at(start, &mut bytes)?;
+        self.file.read_uncached_at(start, &mut bytes)?;
         Ok(Window {
             start,
             bytes,

@@ -71,6 +71,10 @@ impl DiskFile for File {
         self.file.read_at(offset, buf)
     }
 
+    fn read_uncached_at(&self, offset: u64, buf: &mut [u8]) -> io::Result<()> {
+        self.file.read_uncached_at(offset, buf)
+    }
+
     fn drop_cache(&self, offset: u64, len: u64) -> io::Result<()> {
         self.file.drop_cache(offset, len)
     }
