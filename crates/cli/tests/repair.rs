@@ -261,6 +261,16 @@ async fn two_damaged_members_of_three_are_rebuilt_from_the_intact_one() {
     says(&http_get(waiting.client_port, "/livez").unwrap(), &["200 OK"]);
     says(&http_get(waiting.client_port, "/readyz").unwrap(), &["503"]);
     says(&run("status", waiting).1, &["it is repairing its store"]);
+    let log = waiting.log_text();
+    let mut lines = log.lines();
+    let line = lines
+        .find(|line| line.contains("cannot rebuild its state yet"))
+        .expect(&log);
+    says(line, &["\twarn\t", "may only be slow"]);
+    assert!(
+        !line.contains("no majority") && !line.contains("restore"),
+        "{line}"
+    );
 
     cluster.servers[2].start();
     for damaged in &cluster.servers[1..] {

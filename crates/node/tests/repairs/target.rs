@@ -121,6 +121,22 @@ fn a_round_lasts_only_while_some_state_can_still_be_verified() {
 }
 
 #[test]
+fn a_slow_voter_that_could_complete_a_majority_is_no_disagreement() {
+    // The first reports, those that are repeated while the others time out, and the obstacle.
+    for (first, repeated, obstacle) in [
+        ("778w", "778-", NoQuorum),
+        ("78ww", "78--", NoQuorum),
+        ("778-", "778-", Disagreement),
+    ] {
+        let mut member = compared(Corrupt, first);
+        member.pass(4 * T);
+        member.reports(repeated);
+        member.pass(T);
+        assert_eq!(member.progress().obstacle, Some(obstacle), "{first}");
+    }
+}
+
+#[test]
 fn pauses_between_rounds_double_and_a_long_one_is_reported() {
     const HEARTBEAT: u64 = 5 * T / 32;
     let mut member = Script::with(3, Some(setup()), |config| config.heartbeat = HEARTBEAT).damaged(Corrupt);

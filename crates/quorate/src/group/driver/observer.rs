@@ -18,6 +18,7 @@ use crate::group::events::{Event, EventKind, TransferReason, WitnessEvent};
 use crate::group::membership::Membership;
 use crate::group::raft_state::{Progress, RaftState, Replication, term_starts};
 use crate::group::status::Space;
+use crate::repair::RepairObstacle;
 pub(super) use causes::Trigger;
 use causes::{Causes, Condition};
 use describe::Names;
@@ -167,6 +168,7 @@ impl<S: StateMachine> Driver<S> {
                 .names
                 .describe(memberships, self.witnessing.published.as_ref(), term, kind);
         match kind {
+            EventKind::RepairBlocked(RepairObstacle::NoQuorum) => tracing::warn!(term = term.0, "{message}"),
             EventKind::Diverged { .. }
             | EventKind::RepairBlocked(_)
             | EventKind::Witness(WitnessEvent::Outdated) => {

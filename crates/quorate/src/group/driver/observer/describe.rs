@@ -234,12 +234,15 @@ fn repair_obstacle(obstacle: RepairObstacle) -> String {
         RepairObstacle::Disagreement => "the other voters' states differ, and no majority agrees on one",
         RepairObstacle::NoIntactMajority => "too few of the other voters have an intact state",
         RepairObstacle::NoSpace => "its disk is full",
-        _ => "the other voters that are reachable, healthy and upgraded are no majority",
+        // Nothing is known about those voters, so the remedies that lose data must not look like the next step.
+        _ => {
+            return "it is waiting for a leader, or for answers from enough healthy and upgraded voters. They may \
+                    only be slow. Start any that are down, and see the manual if they are lost permanently"
+                .to_owned();
+        }
     }];
     sentences.extend(Remedy::for_repair(obstacle).iter().map(|remedy| match remedy {
-        Remedy::Start => "Start or add one",
         Remedy::FreeSpace => "Free some space",
-        Remedy::RecoverOffline => "Only if none can catch up, recover from an intact member",
         Remedy::ChooseStore => {
             "Recover from an intact member, preferably a voter; writes that it lacks are lost"
         }
