@@ -18,8 +18,8 @@ pub const VARIABLE: &str = "NOTIFY_SOCKET";
 /// it.
 pub const READY_WITHOUT_MAJORITY: Duration = Duration::from_secs(60);
 
-/// Reports that the server is ready once `caught_up` completes. As in etcd, the server then has a leader and
-/// has caught up with it. If `patience` completes before, the server is ready all the same.
+/// Reports that the server is ready once `caught_up` completes. The server then answers requests, and
+/// `/readyz` succeeds. If `patience` completes before, the server is ready all the same.
 pub async fn when_ready(
     caught_up: impl Future<Output = ()>,
     patience: impl Future<Output = ()>,

@@ -12,7 +12,6 @@ use std::fmt::Display;
 use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate::rejoin::Cause;
 use quorate::{Handle, Joined, Membership, Owner, StartError, Transport};
@@ -338,12 +337,12 @@ impl Hooks for Process<'_> {
         None
     }
 
-    async fn serving(&mut self, node: Handle<KvMachine>) -> Infallible {
+    async fn serving(&mut self, node: Handle<KvMachine>, ready: impl Future<Output = ()>) -> Infallible {
         // A new member has had no data until now.
         data_dir::try_guard_against_etcd(Path::new(self.values.get("data-dir")));
         warn_if_alone(&self.settings, &node.status().membership);
         let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
-        notify::when_ready(caught_up(&node), patience, notify::tell).await
+        notify::when_ready(ready, patience, notify::tell).await
     }
 }
 
@@ -409,16 +408,6 @@ fn announce(settings: &Settings) {
     );
     if let Some(warning) = crate::profile::WARNING {
         tracing::warn!("{warning}");
-    }
-}
-
-/// Completes when a linearizable read succeeds. There is then a leader, and this member has caught up with
-/// it.
-async fn caught_up(node: &Handle<KvMachine>) {
-    let mut status = node.subscribe();
-    while node.read(|_| ()).await.is_err() {
-        // A node may refuse at once, so this waits for a change or 100 ms before it asks again.
-        let _ = tokio::time::timeout(Duration::from_millis(100), status.changed()).await;
     }
 }
 

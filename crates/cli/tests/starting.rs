@@ -15,6 +15,9 @@ use common::{
     Cluster, QUORATE, Server, free_port, fresh_dir, ports, quorate, quorate_ok, refuses, says, serve_command,
 };
 use common::{run_to_end, single, wait_for, words};
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
+use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
 
 /// The names of everything in the directory, at any depth.
 fn everything_in(dir: &Path) -> Vec<String> {
@@ -407,6 +410,30 @@ async fn the_service_manager_is_notified_when_a_member_serves_and_when_it_ends()
         assert_eq!(cluster.servers[at].wait_for_end().await.code(), Some(0));
         cluster.servers[at].start();
     }
+}
+
+#[tokio::test]
+async fn a_member_reports_that_it_is_ready_only_when_readyz_succeeds() {
+    let mut server = single("ready-as-readyz", &[]).await;
+    let reports = |server: &Server| server.log_text().matches("ready to serve").count();
+    wait_for("readiness", async || (reports(&server) == 1).then_some(())).await;
+    let raise = AlarmRequest {
+        action: AlarmAction::Activate.into(),
+        member_id: server.status().await.unwrap().header.unwrap().member_id,
+        alarm: AlarmType::Corrupt.into(),
+    };
+    let mut maintenance = MaintenanceClient::new(server.try_channel().await.unwrap());
+    maintenance.alarm(raise).await.expect("an alarm");
+    server.kill();
+
+    server.start_and_serve().await;
+    let readyz = |server: &Server| common::http_get(server.client_port, "/readyz").expect("a response");
+    let reads = async || Some(readyz(&server)).filter(|it| !it.contains("[-]linearizable_read"));
+    says(&wait_for("a read", reads).await, &["503", "alarm activated"]);
+    assert_eq!(reports(&server), 1, "{}", server.log_text());
+    quorate_ok(&["alarm", "disarm", "--endpoints", &server.url()]);
+    wait_for("readiness", async || (reports(&server) == 2).then_some(())).await;
+    says(&readyz(&server), &["200 OK"]);
 }
 
 /// Otherwise three hosts that once ran with the defaults would serve three different stores.

@@ -40,6 +40,7 @@ use crate::config::{API_VERSION, CLUSTER_VERSION, ServerConfig, ServerOptions, S
 pub(crate) use connection::HttpHandler;
 use metrics::round_trips::RoundTrips;
 use probes::HealthChecks;
+pub(crate) use probes::until_ready;
 
 const JSON: &str = "application/json";
 const TEXT: &str = "text/plain; charset=utf-8";

@@ -3,7 +3,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
@@ -64,6 +64,7 @@ pub enum EndError {
 #[derive(Debug)]
 pub struct Server {
     handle: Handle<KvMachine>,
+    replica: Weak<Replica>,
     running: Running,
     addresses: Vec<SocketAddr>,
     zookeeper_addresses: Vec<SocketAddr>,
@@ -309,6 +310,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     }
     Ok(Server {
         handle: ctx.replica.node().clone(),
+        replica: Arc::downgrade(&ctx.replica),
         running,
         addresses,
         zookeeper_addresses,
@@ -369,6 +371,11 @@ impl Server {
     /// The node.
     pub fn node(&self) -> &Handle<KvMachine> {
         &self.handle
+    }
+
+    /// Completes when the server answers clients' requests.
+    pub(crate) fn until_ready(&self) -> impl Future<Output = ()> + use<> {
+        crate::http::until_ready(self.replica.clone())
     }
 
     /// Completes when the node has ended by itself, or had to be stopped since something else here panicked:

@@ -27,8 +27,12 @@ pub trait Hooks {
         async { None }
     }
 
-    /// Runs from each start until that node ends.
-    fn serving(&mut self, _node: Handle<KvMachine>) -> impl Future<Output = Infallible> {
+    /// Runs from each start until that node ends. `ready` completes when the server answers clients' requests.
+    fn serving(
+        &mut self,
+        _node: Handle<KvMachine>,
+        _ready: impl Future<Output = ()>,
+    ) -> impl Future<Output = Infallible> {
         std::future::pending()
     }
 }
@@ -143,10 +147,10 @@ impl<H: Hooks> Service for Supervised<H> {
 
     async fn ended(&mut self) -> Result<(), Fatal> {
         let server = self.server.as_mut().expect("the server has started");
-        let node = server.node().clone();
+        let (node, ready) = (server.node().clone(), server.until_ready());
         let ended = tokio::select! {
             ended = server.ended() => ended,
-            never = self.hooks.serving(node) => match never {},
+            never = self.hooks.serving(node, ready) => match never {},
         };
         self.server = None;
         ended

@@ -1,7 +1,9 @@
 //! Health checks over HTTP: `/health` for load balancers, and `/livez` and `/readyz` with their single checks
-//! at paths below them.
+//! at paths below them. The checks of `/readyz` also decide when a starting server reports that it is ready.
 
+use std::sync::Weak;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
 
 use axum::extract::{Path, Query, State};
 use axum::http::StatusCode;
@@ -11,6 +13,9 @@ use quorate_kv::{AlarmKind, RangeRequest};
 use quorate_replica::{Lifecycle, Replica, alarm_name};
 
 use super::{Ctx, TEXT, not_found, text};
+
+/// The longest pause of [`until_ready`] between two attempts.
+const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// The query parameters in order. `exclude` may be repeated.
 type Parameters = Query<Vec<(String, String)>>;
@@ -144,16 +149,7 @@ async fn check(replica: &Replica, probe: Probe, one: Option<String>, query: &Par
     }
     let mut report = String::new();
     let mut failed = false;
-    let joined = match probe {
-        Probe::Liveness => Ok(()),
-        Probe::Readiness => replica.common().check_joined().await,
-    };
-    for name in wanted {
-        let checked = match (probe, &joined) {
-            (Probe::Liveness, _) => alive(replica).await,
-            (Probe::Readiness, Ok(())) => run(replica, name).await,
-            (Probe::Readiness, Err(error)) => Err(error.to_string()),
-        };
+    for (name, checked) in wanted.iter().zip(run_all(replica, probe, &wanted).await) {
         match checked {
             Ok(()) => report += &format!("[+]{name} ok\n"),
             Err(error) => {
@@ -171,6 +167,47 @@ async fn check(replica: &Replica, probe: Probe, one: Option<String>, query: &Par
         String::new()
     };
     text(StatusCode::OK, TEXT, report + "ok\n")
+}
+
+async fn run_all(replica: &Replica, probe: Probe, checks: &[&str]) -> Vec<Result<(), String>> {
+    let joined = match probe {
+        Probe::Liveness => Ok(()),
+        // This comes first, since a store that is still being replayed would pass the other checks.
+        Probe::Readiness => match replica.common().check_joined().await {
+            Ok(()) => replica.common().ready().await,
+            refused => refused,
+        },
+    };
+    let mut results = Vec::new();
+    for name in checks {
+        results.push(match (probe, &joined) {
+            (Probe::Liveness, _) => alive(replica).await,
+            (Probe::Readiness, Ok(())) => run(replica, name).await,
+            (Probe::Readiness, Err(error)) => Err(error.to_string()),
+        });
+    }
+    results
+}
+
+/// Completes when `/readyz?exclude=non_learner` succeeds. A learner is promoted only after it has started.
+pub(crate) async fn until_ready(replica: Weak<Replica>) {
+    let checks = Vec::from_iter(READYZ.into_iter().filter(|name| *name != "non_learner"));
+    while let Some(replica) = replica.upgrade() {
+        let mut status = replica.node().subscribe();
+        if run_all(&replica, Probe::Readiness, &checks)
+            .await
+            .iter()
+            .all(Result::is_ok)
+        {
+            return;
+        }
+        // A check may fail at once, and not every cause shows in the status.
+        if let Ok(Err(_)) = tokio::time::timeout(RETRY_AFTER, status.changed()).await {
+            break;
+        }
+    }
+    // The server has stopped.
+    std::future::pending().await
 }
 
 /// Reads this member's own state. During a repair or the restore of a snapshot, perhaps for minutes, there is
