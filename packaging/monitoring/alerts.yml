@@ -233,12 +233,15 @@ groups:
           description: "{{ $value | humanizePercentage }} of the calls to {{ $labels.instance }} fail."
 
       - alert: QuorateCertificateExpires
-        expr: quorate_tls_expires_seconds{job=~".*quorate.*"} < 7 * 86400
+        expr: >-
+          label_replace(quorate_tls_ca_expires_seconds{job=~".*quorate.*"}, "certificate", "ca", "", "") < 7 * 86400
+          or quorate_tls_expires_seconds{job=~".*quorate.*"} < 7 * 86400
         labels: {severity: warning}
         annotations:
           summary: A certificate expires within a week.
           description: >-
-            The certificate of {{ $labels.instance }} (to: {{ $labels.to }}) has {{ $value | humanizeDuration }} left.
+            {{ if $labels.certificate }}A CA{{ else }}The certificate{{ end }} of {{ $labels.instance }}
+            (to: {{ $labels.to }}) has {{ $value | humanizeDuration }} left.
             New files are read without a restart.
 
       - alert: QuorateOpenFiles

@@ -173,6 +173,8 @@ tests:
       - {series: 'quorate_quota_exempt_bytes{job="quorate", instance="n2"}', values: "1400x30"}
       - {series: 'etcd_server_quota_backend_bytes{job="quorate", instance="n2"}', values: "1000x30"}
       - {series: 'quorate_tls_expires_seconds{job="quorate", instance="n1", to="peer"}', values: "86400x30"}
+      - {series: 'quorate_tls_ca_expires_seconds{job="quorate", instance="n1", to="peer"}', values: "172800x30"}
+      - {series: 'quorate_tls_ca_expires_seconds{job="quorate", instance="n1", to="client"}', values: "2592000x30"}
     alert_rule_test:
       - alertname: QuorateQuotaNearlyReached
         eval_time: 20m
@@ -190,6 +192,11 @@ tests:
               summary: A certificate expires within a week.
               description: >-
                 The certificate of n1 (to: peer) has 1d 0h 0m 0s left. New files are read without a restart.
+          - exp_labels: {severity: warning, job: quorate, instance: n1, to: peer, certificate: ca}
+            exp_annotations:
+              summary: A certificate expires within a week.
+              description: >-
+                A CA of n1 (to: peer) has 2d 0h 0m 0s left. New files are read without a restart.
 
   - interval: 1m
     name: one member has lost another, which also answers slowly

@@ -283,6 +283,10 @@ records! {
         pub purpose: String,
         /// When it expires.
         pub expires: Millis,
+        /// When the first CA expires that the port depends on: an issuer of this certificate, or the last trusted one.
+        pub ca_expires: Option<Millis>,
+        /// Why the other side of a connection would reject it now, and the remedy.
+        pub problem: Option<String>,
     }
 
     /// A member's part in the continuous backup.

@@ -43,7 +43,8 @@ pub fn run(command: &CertCommand) -> Result<(), Failure> {
         CertCommand::Renew { names, .. } => read(dir).and_then(|record| renew(dir, &record, names, days)),
     };
     let issued = issued.map_err(failed)?;
-    output::print(summary(dir, &issued, days).as_bytes());
+    let ca_expires = authority_expires(dir).map_err(failed)?;
+    output::print(summary(dir, &issued, &validity(days, ca_expires)).as_bytes());
     Ok(())
 }
 
@@ -99,6 +100,30 @@ fn authority(record: &Value) -> io::Result<CertificateParams> {
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     set_validity(&mut params, AUTHORITY_DAYS);
     Ok(params)
+}
+
+/// When the CA's certificate expires. Fails if it has, since nobody would accept what it signs.
+fn authority_expires(dir: &Path) -> io::Result<SystemTime> {
+    let expires = quorate::tls::certificate_expires(&dir.join("ca.crt"), &dir.join("ca.key"));
+    let expires = expires.map_err(io::Error::other)?;
+    if expires <= SystemTime::now() {
+        return Err(io::Error::other(format!(
+            "the CA expired on {}; create a new one in another directory with `quorate cert create`",
+            DateTime::<Utc>::from(expires).date_naive()
+        )));
+    }
+    Ok(expires)
+}
+
+/// Says how long certificates are valid that were issued for so many days.
+fn validity(days: u32, ca_expires: SystemTime) -> String {
+    if SystemTime::now() + DAY * days <= ca_expires {
+        return format!("Valid for {}. ", output::counted(days, "day", "days"));
+    }
+    format!(
+        "Valid only until {}, when the CA expires: replace the CA before then.\n",
+        DateTime::<Utc>::from(ca_expires).date_naive()
+    )
 }
 
 /// Makes a certificate valid from now on for so many days, with a day more at both ends.
@@ -166,6 +191,7 @@ struct Holder {
 fn renew(dir: &Path, record: &Value, names: &[String], days: u32) -> io::Result<Vec<Holder>> {
     let key = KeyPair::from_pem(&text::read(dir.join("ca.key"))?).map_err(io::Error::other)?;
     let issuer = Issuer::new(authority(record)?, key);
+    let ca_expires = authority_expires(dir)?;
     let all = record["holders"].as_object();
     let all = all.ok_or_else(|| io::Error::other(format!("{RECORD} has no list of certificate holders")))?;
     if let Some(unknown) = names.iter().find(|name| !all.contains_key(*name)) {
@@ -190,6 +216,7 @@ fn renew(dir: &Path, record: &Value, names: &[String], days: u32) -> io::Result<
                 .push(ExtendedKeyUsagePurpose::ServerAuth);
         }
         set_validity(&mut params, days);
+        params.not_after = params.not_after.min(ca_expires.into());
         let key = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(io::Error::other)?;
         let cert = params.signed_by(&key, &issuer).map_err(io::Error::other)?;
         write(&dir.join(format!("{name}.key")), &key.serialize_pem(), 0o600)?;
@@ -214,7 +241,7 @@ pub fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     fs::rename(&new, path)
 }
 
-fn summary(dir: &Path, issued: &[Holder], days: u32) -> String {
+fn summary(dir: &Path, issued: &[Holder], validity: &str) -> String {
     let at = |name: &str| dir.join(name).display().to_string();
     let mut rows = vec![
         vec![
@@ -235,8 +262,7 @@ fn summary(dir: &Path, issued: &[Holder], days: u32) -> String {
         rows.push(vec![at(&format!("{name}.key")), format!("{whom} (secret)")]);
     }
     let mut text = output::table(&["FILE", "FOR"], &rows, output::styled());
-    let days = output::counted(days, "day", "days");
-    text += &format!("\nValid for {days}. Servers reload renewed certificates without a restart.\n");
+    text += &format!("\n{validity}Servers reload renewed certificates without a restart.\n");
     let (ca, crt, key) = (
         output::shell_word(&dir.join("ca.crt")),
         |name: &str| output::shell_word(&dir.join(format!("{name}.crt"))),

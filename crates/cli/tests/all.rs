@@ -56,5 +56,6 @@ mod text_input;
 mod tls;
 mod ui;
 mod unattended;
+mod unusable_certificates;
 mod users;
 mod witness_stores;

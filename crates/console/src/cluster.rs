@@ -9,8 +9,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use quorate_admin::cluster::{
-    BackupState, Certificate, Cluster, ClusterRequest, Contact, Counters, Member, MemberReport,
-    MemberRequest, TransferRequest,
+    BackupState, Cluster, ClusterRequest, Contact, Counters, Member, MemberReport, MemberRequest,
+    TransferRequest,
 };
 use quorate_admin::{Done, Id, Millis};
 use quorate_backup::archive::Backup;
@@ -116,10 +116,6 @@ impl Question for MemberQuestion {
         let raft = handles.diagnostics.raft_state(root).await?;
         let vitals = handles.diagnostics.vitals(root);
         let round_trip = |(peer, time): (NodeId, Duration)| (Id(peer.0), time.as_secs_f64() * 1000.0);
-        let certificate = |(purpose, expires): (&str, SystemTime)| Certificate {
-            purpose: purpose.to_owned(),
-            expires: millis(expires),
-        };
         let setting = |(flag, value): (&str, String)| (flag.to_owned(), value);
         Ok(MemberReport {
             id: Id(handles.id().0),
@@ -139,7 +135,7 @@ impl Question for MemberQuestion {
             disk_stalls: vitals.disk_stalls,
             apply_stalled_ms: vitals.apply_stalled.as_millis() as u64,
             round_trips_ms: process.round_trips().into_iter().map(round_trip).collect(),
-            certificates: process.certificates().into_iter().map(certificate).collect(),
+            certificates: process.certificates(),
             backup: process.backup().map(backup_state),
             settings: process.settings().into_iter().map(setting).collect(),
         })

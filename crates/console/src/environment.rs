@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
+use quorate_admin::cluster::Certificate;
 use quorate_backup::archive::Backup;
 use quorate_base::NodeId;
 use serde::{Deserialize, Serialize};
@@ -24,8 +25,8 @@ pub trait Environment: Send + Sync {
     /// The recent round-trip times to the other members.
     fn round_trips(&self) -> BTreeMap<NodeId, Duration>;
 
-    /// The purpose and the expiry time of each certificate.
-    fn certificates(&self) -> Vec<(&'static str, SystemTime)>;
+    /// The certificates in use, checked as the other side of a connection would check them.
+    fn certificates(&self) -> Vec<Certificate>;
 
     /// The continuous backup, if one is configured.
     fn backup(&self) -> Option<&Backup>;

@@ -435,6 +435,8 @@ export interface Counters {
 export interface Certificate {
   purpose: string;
   expires: Millis;
+  ca_expires: Millis | null;
+  problem: string | null;
 }
 export interface BackupState {
   writing: boolean;

@@ -324,7 +324,11 @@ const CONDITIONS: &[Condition] = &[
         Critical,
         |it| {
             let (purpose, expires) = ("client port".into(), NOW + 6 * 86_400_000);
-            leader(it).certificates = vec![Certificate { purpose, expires }];
+            leader(it).certificates = vec![Certificate {
+                purpose,
+                expires,
+                ..Certificate::default()
+            }];
         },
     ),
     (

@@ -639,6 +639,14 @@ fn certificates_expire() {
         it.certificates = vec![Certificate {
             purpose: "peer port".into(),
             expires,
+            ..Certificate::default()
+        }];
+    });
+    expect("certificates", &cases, |it, expires| {
+        it.certificates = vec![Certificate {
+            expires: NOW + 365 * DAY,
+            ca_expires: Some(expires),
+            ..Certificate::default()
         }];
     });
 }

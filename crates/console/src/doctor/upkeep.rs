@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::Remedy;
 use quorate_admin::cluster::{Cluster, Contact};
-use quorate_admin::doctor::Severity::{Info, Unknown, Warning};
+use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 use quorate_admin::upgrade::{Upgrade, UpgradeState};
 
 use super::{Check, duration, grade, on};
@@ -17,23 +17,28 @@ const CERTIFICATE_CRITICAL_MS: u64 = 7 * DAY_MS;
 const MAX_CLOCK_OFFSET_MS: u64 = 1000;
 
 pub(super) fn certificates(cluster: &Cluster, check: &mut Check) {
+    const RENEW: &str = "Issue a new one, for example with `quorate cert renew DIRECTORY`, and install it over the \
+                         old one. No restart is needed.";
+    const REPLACE_CA: &str = "Renew that CA in the CA file or in the certificate's chain, or follow \"Replace the \
+                              CA\" in the manual. No restart is needed.";
+    const REINSTALL: &str = "Install a correct certificate or CA file before you restart any member: only the open \
+                             connections still work. The members reload changed files.";
     let mut all = Vec::new();
     for (member, report) in reports(cluster) {
         for certificate in &report.certificates {
+            let port = format!("{}'s {}", member.name, certificate.purpose);
             let left = certificate.expires.saturating_sub(report.time);
+            let ca_left = certificate.ca_expires.map(|at| at.saturating_sub(report.time));
             all.push(left);
-            if let Some(severity) = grade(left < CERTIFICATE_WARNING_MS, left < CERTIFICATE_CRITICAL_MS) {
-                let when = match left {
-                    0 => "has expired".to_owned(),
-                    _ => format!("expires in {}", duration(left)),
-                };
-                let message = format!(
-                    "The certificate of {}'s {} {when}.",
-                    member.name, certificate.purpose
-                );
-                let fix = "Issue a new one, for example with `quorate cert renew DIRECTORY`, and \
-                           install it over the old one. No restart is needed.";
-                check.add(severity, message, fix);
+            check_expiry(check, &format!("The certificate of {port}"), left, RENEW);
+            if let Some(left) = ca_left {
+                check_expiry(check, &format!("A CA of {port}"), left, REPLACE_CA);
+            }
+            let has_expired = left == 0 || ca_left == Some(0);
+            if let Some(problem) = certificate.problem.as_ref().filter(|_| !has_expired) {
+                let message =
+                    format!("New connections will reject the certificate of {port}, because {problem}.");
+                check.add(Critical, message, REINSTALL);
             }
         }
     }
@@ -43,6 +48,16 @@ pub(super) fn certificates(cluster: &Cluster, check: &mut Check) {
             duration(left)
         )),
         None => check.pass("TLS is not configured."),
+    }
+}
+
+fn check_expiry(check: &mut Check, subject: &str, left: u64, fix: &str) {
+    if let Some(severity) = grade(left < CERTIFICATE_WARNING_MS, left < CERTIFICATE_CRITICAL_MS) {
+        let when = match left {
+            0 => "has expired".to_owned(),
+            _ => format!("expires in {}", duration(left)),
+        };
+        check.add(severity, format!("{subject} {when}."), fix);
     }
 }
 

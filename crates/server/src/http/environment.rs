@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
+use quorate::tls::Tls;
+use quorate_admin::cluster::Certificate;
 use quorate_backup::archive::Backup;
 use quorate_base::NodeId;
 use quorate_console::{Counts, Environment, OpenFiles};
@@ -12,6 +14,16 @@ use rustix::process::{Resource, getrlimit};
 
 use super::{Context, recent};
 use crate::open_files::{max_connections, max_probes};
+
+fn certificate(purpose: &str, tls: &Tls, problem: Option<String>) -> Option<Certificate> {
+    let millis = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
+    Some(Certificate {
+        purpose: purpose.to_owned(),
+        expires: millis(tls.expires()?),
+        ca_expires: tls.ca_expires().map(millis),
+        problem,
+    })
+}
 
 impl Environment for Context {
     fn started(&self) -> SystemTime {
@@ -34,15 +46,17 @@ impl Environment for Context {
         self.round_trips.medians(tokio::time::Instant::now())
     }
 
-    fn certificates(&self) -> Vec<(&'static str, SystemTime)> {
-        let config = &self.config;
-        [
-            ("client port", &config.client_tls),
-            ("peer port", &config.peer_tls),
-        ]
-        .into_iter()
-        .filter_map(|(purpose, tls)| Some((purpose, tls.as_ref()?.expires()?)))
-        .collect()
+    fn certificates(&self) -> Vec<Certificate> {
+        let client = self.config.client_tls.as_ref();
+        let client = client.and_then(|tls| certificate("client port", tls, tls.problem_for_clients()));
+        let peer = self.config.peer_tls.as_ref().and_then(|tls| {
+            let status = self.replica.node().status();
+            let own = status.membership.members.get(&status.id);
+            let addresses = own.iter().flat_map(|member| &member.addresses);
+            let hosts = addresses.filter_map(|at| Some(at.strip_prefix("https://")?.rsplit_once(':')?.0));
+            certificate("peer port", tls, tls.problem_for_peers(&Vec::from_iter(hosts)))
+        });
+        client.into_iter().chain(peer).collect()
     }
 
     fn backup(&self) -> Option<&Backup> {

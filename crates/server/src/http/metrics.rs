@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::SystemTime;
 
 use quorate::MetricsText;
+use quorate::tls::Tls;
 
 use super::Context;
 use crate::config::{API_VERSION, CLUSTER_VERSION};
@@ -76,16 +77,30 @@ pub(super) async fn render(ctx: &Context) -> String {
         backup.render_metrics(&mut page);
     }
     let about = "Seconds until this member's certificate expires.";
-    page.family("quorate_tls_expires_seconds", "gauge", about);
-    let certificates = [("client", &ctx.config.client_tls), ("peer", &ctx.config.peer_tls)];
-    let expiring = certificates.map(|(to, tls)| tls.as_ref().and_then(|tls| Some((to, tls.expires()?))));
-    for (to, expires) in expiring.into_iter().flatten() {
-        let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
-        page.sample(
-            "quorate_tls_expires_seconds",
-            &format!("to=\"{to}\""),
-            left.as_secs(),
-        );
-    }
+    render_expiry(ctx, &mut page, "quorate_tls_expires_seconds", about, Tls::expires);
+    let about = "Seconds until a CA expires that this member's connections depend on.";
+    render_expiry(
+        ctx,
+        &mut page,
+        "quorate_tls_ca_expires_seconds",
+        about,
+        Tls::ca_expires,
+    );
     page.to_string()
+}
+
+fn render_expiry(
+    ctx: &Context,
+    page: &mut MetricsText,
+    name: &str,
+    about: &str,
+    expires: fn(&Tls) -> Option<SystemTime>,
+) {
+    page.family(name, "gauge", about);
+    for (to, tls) in [("client", &ctx.config.client_tls), ("peer", &ctx.config.peer_tls)] {
+        if let Some(expires) = tls.as_deref().and_then(expires) {
+            let left = expires.duration_since(SystemTime::now()).unwrap_or_default();
+            page.sample(name, &format!("to=\"{to}\""), left.as_secs());
+        }
+    }
 }

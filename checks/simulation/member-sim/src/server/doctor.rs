@@ -41,7 +41,7 @@ impl Environment for Server {
         BTreeMap::new()
     }
 
-    fn certificates(&self) -> Vec<(&'static str, SystemTime)> {
+    fn certificates(&self) -> Vec<quorate_admin::cluster::Certificate> {
         Vec::new()
     }
 

@@ -6,7 +6,7 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 
 use super::names;
 use super::trust::Purpose;
-use super::x509::{Fields, oid};
+use super::x509::{Fields, first, leading, oid, tag};
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
@@ -106,4 +106,17 @@ pub(super) fn issuer_among(cert: &CertificateDer<'_>, others: &[CertificateDer<'
     others
         .iter()
         .position(|other| Fields::parse(other).is_some_and(|other| other.subject() == issuer))
+}
+
+/// Whether `cert` names `ca` as its issuer. The key identifiers, if both have one, tell two CAs of one name apart.
+pub(super) fn is_issuer_of(ca: &CertificateDer<'_>, cert: &CertificateDer<'_>) -> bool {
+    let Some((ca, cert)) = Fields::parse(ca).zip(Fields::parse(cert)) else {
+        return false;
+    };
+    let own = ca
+        .extension(oid::SUBJECT_KEY_ID)
+        .and_then(|id| first(tag::OCTET_STRING, id));
+    let named = cert.extension(oid::AUTHORITY_KEY_ID);
+    let named = named.and_then(|fields| leading([0x80], first(tag::SEQUENCE, fields)?)?[0]);
+    ca.subject() == cert.issuer() && own.zip(named).is_none_or(|(own, named)| own == named)
 }

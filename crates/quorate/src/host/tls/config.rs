@@ -15,6 +15,7 @@ use super::certificate::Contents;
 use super::crypto::{self, FAST_GROUPS};
 use super::files::{self, TlsError};
 use super::flaws::Warnings;
+use super::inspection::Loaded;
 use super::system;
 use super::trust::{Purpose, TrustStore};
 use super::verify::{Accepted, AllowedNames, Clients, Servers};
@@ -61,6 +62,9 @@ pub(super) struct Configs {
     pub client: Arc<ClientConfig>,
     /// When the first certificate of this side expires.
     pub expires: Option<SystemTime>,
+    /// When the first CA expires that connections depend on.
+    pub ca_expires: Option<SystemTime>,
+    pub loaded: Arc<Loaded>,
     /// The common name of the certificate for outgoing connections, if that is a separate one.
     pub client_name: Option<String>,
 }
@@ -176,7 +180,15 @@ impl TlsOptions {
         };
         let separate = outgoing.as_ref().filter(|_| self.has_separate_client_identity());
         let client_name = separate.and_then(|own| super::common_name(own.cert.first()?));
+        let loaded = Loaded {
+            serving: own.as_ref().map(|own| own.cert.clone()),
+            outgoing: outgoing.as_ref().map(|own| own.cert.clone()),
+            trust: trust.clone(),
+            names: self.allowed_names()?,
+        };
         Ok(Configs {
+            ca_expires: loaded.ca_expires(),
+            loaded: Arc::new(loaded),
             client_name: client_name.filter(|name| !name.is_empty()),
             server: own.map(server).transpose()?,
             client: Arc::new(self.client(provider, outgoing, trust)?),

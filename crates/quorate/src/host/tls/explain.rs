@@ -10,7 +10,7 @@ use super::rejection::Rejection;
 pub fn explain(error: &io::Error) -> Option<String> {
     let error = error.get_ref()?.downcast_ref::<Error>()?;
     Some(match error {
-        Error::InvalidCertificate(why) => of_certificate(why),
+        Error::InvalidCertificate(why) => format!("the remote certificate {}", predicate(why)),
         Error::NoCertificatesPresented => {
             "the remote side presented no certificate, but one is required".to_owned()
         }
@@ -32,25 +32,23 @@ pub fn explain(error: &io::Error) -> Option<String> {
     })
 }
 
-fn of_certificate(why: &CertificateError) -> String {
+/// What is wrong with a certificate, as a sentence without its subject.
+pub(super) fn predicate(why: &CertificateError) -> String {
     use CertificateError as E;
     match why {
-        E::Expired | E::ExpiredContext { .. } => "the remote certificate has expired: renew it".to_owned(),
+        E::Expired | E::ExpiredContext { .. } => "has expired: renew it".to_owned(),
         E::NotValidYet | E::NotValidYetContext { .. } => {
-            "the remote certificate is not valid yet: check the clocks on both sides".to_owned()
+            "is not valid yet: check the clocks on both sides".to_owned()
         }
-        E::Revoked => "the remote certificate is revoked".to_owned(),
-        E::UnknownIssuer => {
-            "the remote certificate is signed by an unknown authority: check the CA files on both sides"
-                .to_owned()
-        }
+        E::Revoked => "is revoked".to_owned(),
+        E::UnknownIssuer => "is signed by an unknown authority: check the CA files on both sides".to_owned(),
         E::NotValidForNameContext { expected, presented } if presented.is_empty() => format!(
-            "the remote certificate has no subject alternative name, and the common name is ignored: \
+            "has no subject alternative name, and the common name is ignored: \
              reissue it for {}",
             expected.to_str()
         ),
         E::NotValidForNameContext { expected, presented } => format!(
-            "the remote certificate is valid for {}, not for {}",
+            "is valid for {}, not for {}",
             presented
                 .iter()
                 .map(|name| bare(name).escape_debug().to_string())
@@ -59,34 +57,27 @@ fn of_certificate(why: &CertificateError) -> String {
             expected.to_str()
         ),
         E::InvalidPurpose | E::InvalidPurposeContext { .. } => {
-            "the remote certificate has the wrong extended key usage: servers need `serverAuth`, clients \
+            "has the wrong extended key usage: servers need `serverAuth`, clients \
              `clientAuth`"
                 .to_owned()
         }
-        E::ApplicationVerificationFailure => {
-            "the remote certificate has none of the allowed names".to_owned()
-        }
-        E::BadSignature => {
-            "the remote certificate has an invalid signature, as when two CAs have the same name: check the \
+        E::ApplicationVerificationFailure => "has none of the allowed names".to_owned(),
+        E::BadSignature => "has an invalid signature, as when two CAs have the same name: check the \
              CA files on both sides"
-                .to_owned()
-        }
-        E::BadEncoding => {
-            "the remote certificate is malformed, or not X.509 version 1 or 3: reissue it".to_owned()
-        }
+            .to_owned(),
+        E::BadEncoding => "is malformed, or not X.509 version 1 or 3: reissue it".to_owned(),
         E::UnhandledCriticalExtension => {
-            "the remote certificate has an unsupported critical extension: reissue it without that extension"
-                .to_owned()
+            "has an unsupported critical extension: reissue it without that extension".to_owned()
         }
         E::UnsupportedSignatureAlgorithmContext { .. }
         | E::UnsupportedSignatureAlgorithmForPublicKeyContext { .. } => {
-            format!("the remote certificate {}", Rejection::UnsupportedAlgorithm)
+            Rejection::UnsupportedAlgorithm.to_string()
         }
         E::Other(other) => match other.0.downcast_ref::<Rejection>() {
-            Some(rejection) => format!("the remote certificate {rejection}"),
-            None => format!("the remote certificate was rejected: {}", other.0),
+            Some(rejection) => rejection.to_string(),
+            None => format!("was rejected: {}", other.0),
         },
-        other => format!("the remote certificate was rejected: {other}"),
+        other => format!("was rejected: {other}"),
     }
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{
@@ -161,6 +162,13 @@ pub fn signing_key(file: &Path) -> Result<Arc<dyn SigningKey>, TlsError> {
                    or Ed25519";
         content(file, why)
     })
+}
+
+/// When the certificate that belongs to the key expires.
+pub fn certificate_expires(cert: &Path, key: &Path) -> Result<SystemTime, TlsError> {
+    let contents = certificate::Contents::of(&identity(cert, key)?.cert[0]);
+    let contents = contents.ok_or_else(|| content(cert, "the validity period is malformed"))?;
+    Ok(contents.not_after)
 }
 
 /// The certificate that belongs to the key, with the chain above it in order.

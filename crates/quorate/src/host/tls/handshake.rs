@@ -69,7 +69,7 @@ impl Tls {
         &self.options
     }
 
-    fn configs(&self) -> Configs {
+    pub(super) fn configs(&self) -> Configs {
         self.current.configs()
     }
 

@@ -10,6 +10,7 @@
 //! | what Go checks and webpki does not | `policy`; `flaws` warns of what `syntax` and `names` find |
 //! | signature algorithms, keys and key exchange | `crypto` |
 //! | the handshakes, with certificates that are renewed | `handshake`: [`Tls`]; `thread` runs them |
+//! | whether others will accept this side's certificates | `inspection` |
 //! | errors of a handshake in words for operators | `explain`: [`explain`]; `rejection` |
 //! | connections between members | `transport`: [`TlsTransport`] |
 
@@ -28,6 +29,7 @@ mod explain;
 mod files;
 mod flaws;
 mod handshake;
+mod inspection;
 mod names;
 mod policy;
 mod rejection;
@@ -52,5 +54,5 @@ pub(crate) use transport::certificate_of;
 pub use {
     certificate::encoded_subject,
     crypto::verification_algorithm,
-    files::{private_key, public_key, signing_key},
+    files::{certificate_expires, private_key, public_key, signing_key},
 };

@@ -194,6 +194,10 @@ impl TrustStore {
         self.anchors.is_empty()
     }
 
+    pub fn certificates(&self) -> &[CertificateDer<'static>] {
+        &self.certificates
+    }
+
     /// The trusted certificates that cannot issue certificates for all of these purposes, with the reason.
     pub fn unusable(
         &self,

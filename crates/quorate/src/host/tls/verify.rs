@@ -26,7 +26,7 @@ pub(super) struct AllowedNames {
 }
 
 impl AllowedNames {
-    fn allow(&self, cert: &CertificateDer<'_>) -> Result<(), Error> {
+    pub fn allow(&self, cert: &CertificateDer<'_>) -> Result<(), Error> {
         if self.common.is_empty() && self.hosts.is_empty() && self.wildcards.is_empty() {
             return Ok(());
         }
