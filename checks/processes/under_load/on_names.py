@@ -56,6 +56,11 @@ def restart_during(run: Run, store: str | None, fault: Callable[[Names], None], 
         faults.reset_connections()
         lose_leader(faults, leader, when)
         load.go_on(50, f"without the leader, {when}")
+        if cluster.witness:
+            # Its first lookup of the store now delays its election.
+            faults.kill(survivor := cluster.others(leader)[0])
+            survivor.start()
+            await_writes(cluster, [survivor], f"from a restart of the survivor, {when}")
         leader.start()
         await_redundancy(cluster, f"from the leader's return, {when}")
         await_backup(cluster, when)

@@ -64,6 +64,9 @@ class Names:
             (self.dir / file).write_text(text)
             output("mount", "--bind", self.dir / file, f"/etc/{file}")
         self.prefixes = [self.network.add_host(server) for server in SERVERS]
+        for prefix in self.prefixes:
+            # Otherwise a host whose server has stopped would refuse only a few queries, and be silent about the rest.
+            output(*prefix, "tee", "/proc/sys/net/ipv4/icmp_ratelimit", input="0")
         output(*self.network.add_host(SILENT), "nft", "add rule inet faults arriving drop")
         self.write_records()
         try:
