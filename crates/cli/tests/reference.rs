@@ -20,7 +20,7 @@ names. For alerts and dashboards, see [Monitoring](../operations/monitoring.md).
 - `quorate_zookeeper_*` series exist only with `--listen-zookeeper-urls`. Nodes and sessions are counted by a scan
   of the tree, whose result is reused for 5 seconds or 50 times its duration, whichever is longer. A scrape does
   not wait for a slow scan: it gets the previous result, or none before the first.
-- `quorate_tls_*` series have a sample for each configured certificate: `to` is `client` or `peer`.
+- `quorate_tls_*` series have a sample for each configured certificate or CA: `to` is `client` or `peer`.
 - `member` is a member ID in hexadecimal. `member_name` is its name, or the ID if it has no name yet.
 - A histogram has the usual `_bucket`, `_sum` and `_count` series.
 
@@ -78,6 +78,7 @@ async fn the_page_of_metrics_is_current() {
             "--listen-consul-urls=http://127.0.0.1:0".to_owned(),
             format!("--cert-file={}", certs.file("n1.crt")),
             format!("--key-file={}", certs.file("n1.key")),
+            format!("--trusted-ca-file={}", certs.file("ca.crt")),
         ] {
             server.add_flag(&flag);
         }
