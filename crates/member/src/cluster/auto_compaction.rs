@@ -217,12 +217,14 @@ mod tests {
             members.options.auto_compaction = Some(Retention::Time(retention));
             members.options.consul_retention = retention;
             let (mut members, mut written) = (members.ready().await, Vec::new());
-            for _ in 0..6 {
-                let revision = members.consul(Verb::Set, "key").await;
-                written.push((tokio::time::Instant::now(), revision));
-                tokio::time::sleep(retention / 2).await;
+            for _ in 0..8 {
                 members.stop(1).await;
                 members = members.ready().await;
+                for _ in 0..10 {
+                    let revision = members.consul(Verb::Set, "key").await;
+                    written.push((tokio::time::Instant::now(), revision));
+                    tokio::time::sleep(SECOND).await;
+                }
             }
             let kv = members[1].own_store().kv.read();
             for compacted in [kv.compacted_revision(), kv.horizons().of(Keyspace::Consul)] {
@@ -232,7 +234,7 @@ mod tests {
                         if is_compacted {
                             age >= retention
                         } else {
-                            age < 2 * retention
+                            age < 3 * retention
                         },
                         "{age:?}"
                     );

@@ -6,6 +6,7 @@
 //! the read began. If that is more than two seconds ago, the revision is *late*, and its time counts as unknown.
 //! This covers replay after a restart, catching up, partitions and a paused process alike.
 
+mod ages;
 mod block;
 pub(crate) mod cause;
 mod deletions;
@@ -26,6 +27,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::{Common, now_millis};
+use ages::Ages;
 use block::Stamp;
 use deletions::{Deletions, Note};
 use file::Files;
@@ -47,8 +49,8 @@ pub struct Journal {
     current_at: AtomicU64,
     /// The data directory. Its path may come to name another directory while the member runs.
     disk: OnceLock<Arc<dyn Disk>>,
-    /// When the saved records were found to describe this history, by both clocks.
-    restored_at: OnceLock<(Instant, Millis)>,
+    /// The ages of the saved records, and when they had them. It is set once they are known to describe this history.
+    ages: OnceLock<(Ages, Instant)>,
 }
 
 impl Journal {
@@ -116,15 +118,11 @@ impl Journal {
     }
 
     /// The last revision that is older than `retention`, for a member that has not yet run that long. The result advances
-    /// once in each `step`. The time of day counts only for the time before the start, so setting the clock later has no effect.
+    /// once in each `step`.
     pub fn expired_before_start(&self, retention: Duration, step: Duration) -> Option<i64> {
-        let (restored, time) = self.restored_at.get()?;
-        let uptime = restored.elapsed().as_millis();
-        let before_start = retention
-            .as_millis()
-            .checked_sub(uptime - uptime % step.as_millis().max(1))?;
-        let before_start = Millis::try_from(before_start).ok().filter(|it| *it > 0)?;
-        self.log().committed_by(time.checked_sub(before_start)?)
+        let (ages, started) = self.ages.get()?;
+        let steps = u32::try_from(started.elapsed().as_nanos().checked_div(step.as_nanos())?).ok()?;
+        ages.expired(retention, step * steps)
     }
 
     /// Puts the saved records before those in memory. For a replayed revision, the saved record counts.
@@ -183,8 +181,12 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
         &common.records.journal,
         common.member.status.borrow().last_log.index.0,
     );
-    let loaded = on_disk(common, &files, move |files| files.load(last_index)).await;
-    let (loaded, deletions) = loaded.unwrap_or_else(|error| {
+    let (started, now) = (Instant::now(), now_millis());
+    let load = move |files: &Files| {
+        let (log, deletions) = files.load(last_index)?;
+        Ok((Ages::of(&log, now), log, deletions))
+    };
+    let (mut ages, loaded, deletions) = on_disk(common, &files, load).await.unwrap_or_else(|error| {
         tracing::warn!(%error, "cannot read the revision journal: the times of earlier revisions are unknown");
         Default::default()
     });
@@ -195,14 +197,14 @@ async fn persist(common: &Common, mut first_read: watch::Receiver<Option<i64>>) 
     let current = first_read.wait_for(Option::is_some).await.map(|first| *first);
     if current.is_ok_and(|current| current < Some(saved)) {
         // The cluster was rolled back, and will use these revisions again.
-        (*journal.log(), saved) = (Log::default(), 0);
+        (*journal.log(), saved, ages) = (Log::default(), 0, Ages::default());
         *journal.deletions() = Deletions::default();
         if let Err(error) = on_disk(common, &files, Files::discard).await {
             tracing::warn!(%error, "cannot delete the revision journal");
         }
     }
 
-    journal.restored_at.get_or_init(|| (Instant::now(), now_millis()));
+    journal.ages.get_or_init(|| (ages, started));
 
     let mut is_failing = false;
     loop {

@@ -177,6 +177,7 @@ mod tests {
     use quorate::DirDisk;
     use quorate_testkit::TempDir;
 
+    use super::super::ages::Ages;
     use super::super::block::{Record, Stamp};
     use super::*;
 
@@ -218,10 +219,14 @@ mod tests {
         }
         let (log, _) = files.load(u64::MAX).expect("loaded");
         assert_eq!(log.revision_at(60 * MINUTE), None, "the record is gone");
-        for time in (1..1000).map(|minute| minute * MINUTE) {
-            let age = time.checked_sub(log.committed_by(time).expect("a revision") as u64 * 1000);
-            assert!(age.is_some_and(|age| age <= 10 * MINUTE), "{age:?} at {time}");
-        }
+        let (now, minutes) = (log.last() as u64 * 1000, |count: u64| {
+            std::time::Duration::from_secs(count * 60)
+        });
+        let expired = Ages::of(&log, now)
+            .expired(minutes(1000), minutes(0))
+            .expect("a revision");
+        let age = (now - expired as u64 * 1000) / MINUTE;
+        assert!((1000..=1020).contains(&age), "{age} minutes");
     }
 
     #[test]

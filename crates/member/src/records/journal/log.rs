@@ -87,13 +87,13 @@ impl Log {
         outline
     }
 
-    /// The last revision that is known to have been committed at or before `time`.
-    pub fn committed_by(&self, time: Millis) -> Option<i64> {
-        let is_due = |record: &Record<'_>| record.stamp.time <= time;
-        let block = self.blocks().take_while(|block| block.min_time <= time).last();
-        let exact = block.and_then(|block| block.records().take_while(is_due).last());
-        let last = exact.or_else(|| self.dropped.records().take_while(is_due).last());
-        last.map(|record| record.last)
+    /// All records, the newest first, and then the outline of those that were dropped.
+    pub fn records_backward(&self) -> impl Iterator<Item = Record<'_>> {
+        let records = self
+            .blocks()
+            .rev()
+            .flat_map(|block| Vec::from_iter(block.records()).into_iter().rev());
+        records.chain(self.dropped.records().rev())
     }
 
     /// The last revision whose time is at or before `time`. `None` if that is not known.
@@ -158,7 +158,11 @@ mod tests {
         }
         assert_eq!(log.blocks().count(), MAX_BLOCKS + 1);
         assert!(log.block_of(1).is_none() && log.revision_at(1).is_none());
-        assert_eq!(log.committed_by(50_000), Some(1), "the outline remains");
+        assert_eq!(
+            log.records_backward().last().map(|it| it.last),
+            Some(1),
+            "the outline remains"
+        );
         let first = log.blocks().next().expect("a block");
         assert!(count - first.after > 1_300_000, "the manual states this capacity");
         for revision in [first.after + 1, first.last, first.last + 1, count] {

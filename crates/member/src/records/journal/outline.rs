@@ -37,7 +37,7 @@ impl Outline {
     }
 
     /// The points as late records, so that none is mistaken for the exact time of a revision.
-    pub fn records(&self) -> impl Iterator<Item = Record<'static>> {
+    pub fn records(&self) -> impl DoubleEndedIterator<Item = Record<'_>> {
         self.points.iter().map(|&(last, time)| Record {
             last,
             stamp: Stamp { time, late: Some(0) },
