@@ -33,6 +33,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
+use quorate::net::Resolver;
 use quorate::{NodeId, UnixSocket};
 use quorate_client::proxy::ClientForwarder;
 use tokio::runtime::Runtime;
@@ -145,6 +146,7 @@ impl Migration<'_> {
             paused: Cell::new(None),
             peer_ports: RefCell::default(),
             source: self.traits,
+            resolver: Resolver::default(),
         };
         let abort = |error, writes| Box::new(Aborted { error, writes });
         let begun = runtime.block_on(running.begin());
@@ -170,6 +172,7 @@ struct Move<'a> {
     /// Open from the moment when the copy is ready, so that the others know.
     peer_ports: RefCell<PeerListeners>,
     source: SourceTraits,
+    resolver: Resolver,
 }
 
 impl Move<'_> {

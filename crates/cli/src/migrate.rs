@@ -13,7 +13,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_backup::migrate::{Migration, Monitor, Peer, SourceCluster, Target, check_source};
+use quorate_backup::migrate::{Migration, Monitor, Peer, SourceCluster, SourceWrites, Target, check_source};
 use quorate_client::proxy::ClientForwarder;
 use quorate_server::{MigrationStatus, ServerConfig, Serves, listen_for_clients, raise_descriptor_limit};
 use tokio::runtime::Builder;
@@ -110,6 +110,9 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
     }
     let (((target, config, peer_addresses), (source, printer)), ((forwarder, probes), traits)) =
         problems.or(founder.zip(source).zip(ports.zip(traits)))?;
+    if traits.is_switching {
+        termination.fail_with(printer.with_writes("stopped during the switchover", SourceWrites::LeftPaused));
+    }
 
     let mut terminal =
         runtime.block_on(async { Terminal::new(&termination, peer_addresses, args.switch_if.clone()) })?;

@@ -21,11 +21,12 @@ pub struct NoMajority {
 }
 
 /// Why the new cluster could not elect a leader now; `None` if it could.
-pub async fn lacking(config: &Target) -> Option<NoMajority> {
+pub async fn lacking(config: &Target, resolver: &Resolver) -> Option<NoMajority> {
     let mut asked = JoinSet::new();
     for (id, member) in config.members.clone() {
         if id != config.id {
-            asked.spawn(async move { (!is_ready(&member).await).then_some(member) });
+            let resolver = resolver.clone();
+            asked.spawn(async move { (!is_ready(&member, &resolver).await).then_some(member) });
         }
     }
     let mut absent: Vec<Peer> = asked.join_all().await.into_iter().flatten().collect();
@@ -38,13 +39,13 @@ pub async fn lacking(config: &Target) -> Option<NoMajority> {
     })
 }
 
-async fn is_ready(member: &Peer) -> bool {
+async fn is_ready(member: &Peer, resolver: &Resolver) -> bool {
     for url in &member.urls {
         let is_open = match url.split_once("://") {
             Some(("unix" | "unixs", path)) => {
                 matches!(timeout(LIMIT, UnixStream::connect(path)).await, Ok(Ok(_)))
             }
-            Some((_, authority)) => Resolver::default().connect_within(authority, LIMIT).await.is_ok(),
+            Some((_, authority)) => resolver.connect_within(authority, LIMIT).await.is_ok(),
             None => false,
         };
         if is_open {
@@ -78,11 +79,11 @@ mod tests {
             data_dir: "data".into(),
             quota: None,
         };
-        assert_eq!(lacking(&config).await, None);
+        assert_eq!(lacking(&config, &Resolver::default()).await, None);
         ports[1] = None;
-        assert_eq!(lacking(&config).await, None);
+        assert_eq!(lacking(&config, &Resolver::default()).await, None);
         ports[2] = None;
-        let why = lacking(&config).await.expect("no majority");
+        let why = lacking(&config, &Resolver::default()).await.expect("no majority");
         assert_eq!((why.members, why.required), (3, 2));
         assert_eq!(why.absent, [2, 3].map(|id| config.members[&NodeId(id)].clone()));
     }

@@ -16,7 +16,7 @@ pub struct SourceTraits {
     /// Whether a compaction keeps the deletions of the compacted revision at every member.
     pub(super) keeps_deletions: bool,
     /// Whether the switchover to a new cluster of several members has already begun.
-    pub(super) is_switching: bool,
+    pub is_switching: bool,
 }
 
 /// Checks every member of the source, and appends what is wrong to `problems`. `config` is `None` if the new

@@ -143,7 +143,7 @@ impl Move<'_> {
                     *self.peer_ports.borrow_mut() = open_peer_ports(request.operator)?;
                     self.old.report(Event::Ready);
                     *is_ready = true;
-                    if let Some(why) = majority::lacking(self.config).await {
+                    if let Some(why) = majority::lacking(self.config, &self.resolver).await {
                         self.old.report(Event::WaitingForMajority(&why));
                     }
                     if !request.is_there {
@@ -175,7 +175,7 @@ impl Move<'_> {
 
     /// Whether enough new members are ready. If not, this refuses the request, but a standing one waits.
     async fn has_majority(&self, request: &mut SwitchRequest<'_>) -> Result<bool, Error> {
-        let lacking = majority::lacking(self.config).await;
+        let lacking = majority::lacking(self.config, &self.resolver).await;
         if let Some(why) = &lacking
             && !request.is_standing()
         {

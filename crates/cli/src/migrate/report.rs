@@ -172,7 +172,7 @@ impl Printer {
     }
 
     /// Appends the state of the source's writes to a message.
-    fn with_writes(&self, text: &str, writes: SourceWrites) -> String {
+    pub fn with_writes(&self, text: &str, writes: SourceWrites) -> String {
         let disarm = &self.disarm;
         match writes {
             SourceWrites::Unchanged => text.to_owned(),

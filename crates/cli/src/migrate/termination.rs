@@ -13,8 +13,16 @@ use super::report::{STOPPED, say};
 /// The signals that have arrived since it was created.
 pub struct Termination {
     signals: Rc<tokio::sync::Mutex<Signals>>,
-    /// Whether the migration may have paused the source, so that the process must not simply exit.
-    is_deferred: Arc<Mutex<bool>>,
+    reaction: Arc<Mutex<Reaction>>,
+}
+
+/// What a signal does.
+enum Reaction {
+    Succeed,
+    /// An earlier run has paused the source. The text says what to do about that.
+    Fail(String),
+    /// This run may have paused the source, so the process must not simply exit.
+    Defer,
 }
 
 impl Termination {
@@ -22,24 +30,35 @@ impl Termination {
     pub fn new() -> io::Result<Termination> {
         let termination = Termination {
             signals: Rc::new(Signals::new()?.into()),
-            is_deferred: Arc::default(),
+            reaction: Arc::new(Mutex::new(Reaction::Succeed)),
         };
-        let (mut signals, is_deferred) = (Signals::new()?, termination.is_deferred.clone());
+        let (mut signals, reaction) = (Signals::new()?, termination.reaction.clone());
         tokio::spawn(async move {
             signals.next().await;
-            let is_deferred = is_deferred.lock().unwrap_or_else(PoisonError::into_inner);
-            if !*is_deferred {
-                say(STOPPED);
-                // The next run deletes the partial copy.
-                std::process::exit(0);
+            // The next run deletes the partial copy.
+            match &*reaction.lock().unwrap_or_else(PoisonError::into_inner) {
+                Reaction::Succeed => {
+                    say(STOPPED);
+                    std::process::exit(0);
+                }
+                Reaction::Fail(why) => {
+                    crate::output::report(why);
+                    std::process::exit(1);
+                }
+                Reaction::Defer => {}
             }
         });
         Ok(termination)
     }
 
+    /// From now on, a signal makes the process fail with this message.
+    pub fn fail_with(&self, why: String) {
+        *self.reaction.lock().unwrap_or_else(PoisonError::into_inner) = Reaction::Fail(why);
+    }
+
     /// From now on, a signal completes the returned future instead of ending the process.
     pub fn defer(&self) -> impl Future<Output = ()> + use<> {
-        *self.is_deferred.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        *self.reaction.lock().unwrap_or_else(PoisonError::into_inner) = Reaction::Defer;
         let signals = self.signals.clone();
         async move { signals.lock().await.next().await }
     }
