@@ -72,9 +72,11 @@ fn client(args: &Args) -> Result<reqwest::Client, Failure> {
     };
     let invalid = |error| Failure::usage(format!("cannot set up TLS: {}", causes(&error)));
     crate::install_tls_provider();
+    let resolver = quorate_witness::dns::RacingResolver::default();
+    resolver.expect(&args.http_addr);
     let mut builder = reqwest::Client::builder()
         .no_proxy()
-        .dns_resolver(quorate_witness::dns::RotatingResolver::default())
+        .dns_resolver(resolver)
         .timeout(TIMEOUT)
         .redirect(reqwest::redirect::Policy::none());
     if let Some(file) = &args.ca_file {

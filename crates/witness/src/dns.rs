@@ -1,26 +1,59 @@
-//! Lets an HTTP client use the [`Resolver`], which keeps working while name servers fail.
+//! Lets an HTTP client connect to a name as [`quorate::net`] does.
+//!
+//! The client makes its own connections, and tries the addresses of one family in turn, so a silent one would use up
+//! a request's time. If a name has several addresses, this therefore races them, and gives the client the winner first.
 
-use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate::net::Resolver;
+use quorate::net::{Resolver, connect_to_any};
+use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 
-/// The client races IPv6 against IPv4, but tries the addresses of one family in turn. So each connection begins
-/// with another address, and a retry does not wait for the same silent one.
-#[derive(Debug, Default)]
-pub struct RotatingResolver {
+/// See the module. Clones share their state.
+#[derive(Clone, Debug, Default)]
+pub struct RacingResolver {
     resolver: Resolver,
-    connections: AtomicUsize,
+    /// The client passes only a host's name. It has few hosts: the store, and the source of its credentials.
+    ports: Arc<Mutex<BTreeMap<String, u16>>>,
 }
 
-impl Resolve for RotatingResolver {
+impl RacingResolver {
+    /// Notes the port of a URL that the client is about to request. The addresses of other hosts, such as a proxy, do
+    /// not race.
+    pub fn expect(&self, url: &str) {
+        if let Ok(url) = Url::parse(url)
+            && let Some((host, port)) = url.domain().zip(url.port_or_known_default())
+        {
+            self.ports
+                .lock()
+                .unwrap_or_else(PoisonError::into_inner)
+                .insert(host.to_owned(), port);
+        }
+    }
+}
+
+impl Resolve for RacingResolver {
     fn resolve(&self, name: Name) -> Resolving {
-        let (resolver, turn) = (self.resolver.clone(), self.connections.fetch_add(1, Relaxed));
+        let port = self
+            .ports
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(name.as_str())
+            .copied();
+        let resolver = self.resolver.clone();
         Box::pin(async move {
             // The client replaces the port 0 with the URL's.
-            let mut addresses = resolver.look_up(name.as_str()).await.addresses(0).await?;
-            let first = turn % addresses.len();
-            addresses.rotate_left(first);
+            let mut addresses = resolver
+                .look_up(name.as_str())
+                .await
+                .addresses(port.unwrap_or(0))
+                .await?;
+            if port.is_some() && addresses.len() > 1 {
+                let connected = connect_to_any(addresses.clone()).await;
+                let winner = connected.map_err(|(_, error)| error)?.peer_addr()?;
+                addresses.sort_by_key(|address| *address != winner);
+            }
             Ok(Box::new(addresses.into_iter()) as Addrs)
         })
     }

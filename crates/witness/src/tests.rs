@@ -188,6 +188,7 @@ async fn a_client_is_reused_only_for_its_own_bucket() {
     let clients = Clients {
         credentials: Credentials::default(),
         own_keys: None,
+        resolver: Default::default(),
         bucket: Some(("one bucket".to_owned(), Scripted::new().await.bucket)).into(),
     };
     assert!(clients.bucket("one bucket").is_ok());

@@ -21,7 +21,7 @@ use thiserror::Error;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use crate::dns::RotatingResolver;
+use crate::dns::RacingResolver;
 
 /// A request body is handed to the connection in slices of this size, so that its progress is visible.
 const SLICE_BYTES: usize = 64 << 10;
@@ -112,11 +112,12 @@ impl Connector {
         })?;
         let agent = options.get_config_value(&Key::UserAgent);
         let agent = agent.unwrap_or_else(|| concat!("quorate/", env!("CARGO_PKG_VERSION")).to_owned());
+        let resolver = RacingResolver::default();
         let builder = || {
             let builder = reqwest::Client::builder()
                 .user_agent(&agent)
                 .http1_only()
-                .dns_resolver(RotatingResolver::default())
+                .dns_resolver(resolver.clone())
                 .https_only(!is_on(Key::AllowHttp))
                 .connect_timeout(connect)
                 .danger_accept_invalid_certs(is_on(Key::AllowInvalidCertificates));
@@ -139,6 +140,7 @@ impl Connector {
         let key_id = self.key_id.clone();
         Ok(Service {
             client,
+            resolver,
             stall,
             key_id,
         })
@@ -158,6 +160,7 @@ fn parse_proxy(text: &str) -> Option<reqwest::Proxy> {
 #[derive(Debug)]
 struct Service {
     client: reqwest::Client,
+    resolver: RacingResolver,
     stall: Duration,
     key_id: Option<String>,
 }
@@ -173,7 +176,9 @@ impl HttpService for Service {
         let refusal = parts.extensions.get::<Refusal>().cloned();
         let length = body.content_length();
         let (progress, mut sent) = watch::channel(0);
-        let mut request = self.client.request(parts.method, parts.uri.to_string());
+        let url = parts.uri.to_string();
+        self.resolver.expect(&url);
+        let mut request = self.client.request(parts.method, url);
         // MinIO drops the connection after it has refused a write, which would fail the next request.
         if refusal.is_some() && length > 0 {
             request = request.header(CONNECTION, "close");
