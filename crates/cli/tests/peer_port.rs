@@ -48,7 +48,7 @@ async fn the_peer_port_lists_the_members_for_discovery_but_not_for_web_pages() {
 }
 
 #[tokio::test]
-async fn with_tls_the_pages_need_a_certificate_and_work_for_clients_that_offer_http2() {
+async fn with_tls_the_pages_need_a_members_certificate_and_work_for_clients_that_offer_http2() {
     if Command::new("curl").arg("--version").output().is_err() {
         return skip("curl is not installed");
     }
@@ -73,4 +73,9 @@ async fn with_tls_the_pages_need_a_certificate_and_work_for_clients_that_offer_h
     };
     says(&members(&["--cert", &cert, "--key", &key]), &[&server.url()]);
     assert_eq!(members(&[]), "");
+    let as_client = members(&["--cert", &certs.file("me.crt"), "--key", &certs.file("me.key")]);
+    assert!(
+        as_client.contains("certificate") && !as_client.contains("URLs"),
+        "{as_client}"
+    );
 }

@@ -1,5 +1,5 @@
 //! The pages that etcd has on its peer port: `/members`, from which Patroni's SRV discovery learns the client URLs,
-//! and `/version`. They need no login, because whoever passes the port's TLS can ask for the membership as a peer.
+//! and `/version`. They need no login, because the node tells the same clients its membership if they ask as peers.
 
 use std::convert::Infallible;
 use std::io;
@@ -24,19 +24,25 @@ const WRONG_PORT: &str = "this is the peer port: clients must use a port from --
 /// Serves the pages for as long as `ctx` exists.
 pub(crate) fn serve(ctx: &Arc<Context>) {
     let weak = Arc::downgrade(ctx);
-    let serve = Arc::new(move |stream| Box::pin(serve_connection(weak.clone(), stream)) as _);
+    let serve =
+        Arc::new(move |stream, refusal| Box::pin(serve_connection(weak.clone(), stream, refusal)) as _);
     ctx.replica.node().serve_http_on_peer_port(serve);
 }
 
-/// Answers one request. One for another page is an error, which the node counts and logs.
-async fn serve_connection(ctx: Weak<Context>, stream: Box<dyn Stream>) -> io::Result<()> {
+/// Answers one request. One that is refused or for another page is an error, which the node counts and logs.
+async fn serve_connection(
+    ctx: Weak<Context>,
+    stream: Box<dyn Stream>,
+    refusal: Option<String>,
+) -> io::Result<()> {
     let is_misdirected = AtomicBool::new(false);
     let service = service_fn(|request| {
-        let (ctx, is_misdirected) = (ctx.upgrade(), &is_misdirected);
+        let (ctx, refusal, is_misdirected) = (ctx.upgrade(), &refusal, &is_misdirected);
         async move {
-            let response = match ctx {
-                Some(ctx) => respond(&ctx, &request).await,
-                None => text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the member is stopping\n"),
+            let response = match (ctx, refusal) {
+                (_, Some(why)) => text(StatusCode::FORBIDDEN, TEXT, format!("{why}\n")),
+                (Some(ctx), None) => respond(&ctx, &request).await,
+                (None, None) => text(StatusCode::SERVICE_UNAVAILABLE, TEXT, "the member is stopping\n"),
             };
             is_misdirected.store(response.status() == StatusCode::NOT_FOUND, Relaxed);
             Ok::<_, Infallible>(response)
@@ -48,10 +54,8 @@ async fn serve_connection(ctx: Weak<Context>, stream: Box<dyn Stream>) -> io::Re
         .max_buf_size(MAX_REQUEST_BYTES)
         .serve_connection(TokioIo::new(stream), service);
     let served = served.await.map_err(io::Error::other);
-    if is_misdirected.into_inner() {
-        return Err(io::Error::other(WRONG_PORT));
-    }
-    served
+    let why = refusal.or_else(|| is_misdirected.into_inner().then(|| WRONG_PORT.to_owned()));
+    why.map_or(served, |why| Err(io::Error::other(why)))
 }
 
 async fn respond<B>(ctx: &Context, request: &Request<B>) -> Response {

@@ -151,9 +151,13 @@ impl Listener {
             }
             Ok(Ok(Greeted::Answered)) => return,
             Ok(Ok(Greeted::Http(serve, mut place))) => {
+                let refusal = self
+                    .check_inquirer(&*stream)
+                    .err()
+                    .map(|refusal| refusal.to_string());
                 tokio::select! {
                     biased;
-                    served = timeout(TIMEOUT, serve(http::rewound(stream))) => {
+                    served = timeout(TIMEOUT, serve(http::rewound(stream), refusal)) => {
                         if let Err(error) = served.unwrap_or_else(|elapsed| Err(elapsed.into())) {
                             self.complain(address, &error.to_string());
                         }
@@ -196,6 +200,14 @@ impl Listener {
                 self.links.departed(peer);
             }
         }
+    }
+
+    /// Whether this node would tell the other side its membership.
+    fn check_inquirer(&self, stream: &dyn Stream) -> Result<(), Refusal> {
+        let inquiry = Hello::inquiry(self.myself.features, Vec::new());
+        self.links
+            .check_certificate(&inquiry, certificate_of(stream).as_ref(), &self.myself)?;
+        self.links.welcome(&self.myself).map(drop)
     }
 
     /// Makes this the valid connection, unless the peer has made a newer one. Older ones of the same lane
