@@ -1,9 +1,9 @@
 //! A member serves, votes and shuts down while something that it only uses on the side hangs: the reader of its log,
 //! the service manager, or a file. `audit.rs` covers the audit log's reader.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{Read, Write};
-use std::os::unix::fs::OpenOptionsExt;
+use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -101,6 +101,7 @@ async fn the_log_file_is_rotated_on_request() {
     );
     fs::create_dir(&logs).unwrap();
     fs::write(logs.join("log"), vec![b'\n'; 1 << 20]).unwrap();
+    fs::set_permissions(logs.join("log"), Permissions::from_mode(0o640)).unwrap();
     server.add_flag(&format!("--log-outputs={}", logs.join("log").display()));
     server.add_flag(r#"--log-rotation-config-json={"maxsize": "1"}"#);
     refuses(server.flags(), 2, &["--log-rotation-config-json is invalid"]).await;
@@ -111,6 +112,10 @@ async fn the_log_file_is_rotated_on_request() {
     assert_eq!(fs::read_dir(&logs).unwrap().count(), 2);
     let log = fs::read_to_string(logs.join("log")).unwrap();
     assert!(!log.starts_with('\n'));
+    assert_eq!(
+        logs.join("log").metadata().unwrap().permissions().mode() & 0o777,
+        0o640
+    );
     says(&log, &["starting", "shut down cleanly"]);
 }
 
@@ -197,9 +202,15 @@ async fn hang(server: &Server, calls: &str, paths: &[&Path]) -> Process {
 }
 
 fn can_hang_calls() -> bool {
-    let can = rustix::process::geteuid().is_root() && Command::new("strace").arg("-V").output().is_ok();
+    // Here strace attaches to its parent, which needs the same permission.
+    let attach = "exec strace -p $$ -e trace=none & while kill -0 $! && grep -q 'TracerPid:.0$' /proc/$$/status; do :; done; \
+                  grep -q 'TracerPid:.[1-9]' /proc/$$/status";
+    let can = Command::new("sh")
+        .args(["-c", attach])
+        .output()
+        .is_ok_and(|it| it.status.success());
     if !can {
-        skip("hanging a system call needs root and strace");
+        skip("hanging a system call needs strace, and the permission to attach it");
     }
     can
 }

@@ -4,8 +4,12 @@ use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use super::rotation::Rotation;
+
+/// An attempt can take 100 ms, which would limit the rate of lines.
+const RETRY_ROTATION: Duration = Duration::from_secs(1);
 
 /// See the module.
 pub(super) struct Output {
@@ -13,8 +17,8 @@ pub(super) struct Output {
     /// `None` unless this is a regular file with a name.
     path: Option<PathBuf>,
     rotation: Option<Rotation>,
-    /// Why the last rotation has failed. It is tried again with each line.
-    failure: Option<io::ErrorKind>,
+    /// When the last rotation has failed, unless one has succeeded since.
+    failed_at: Option<Instant>,
 }
 
 impl Output {
@@ -32,7 +36,7 @@ impl Output {
             // A link such as `/dev/stdout` may lead to a regular file, but must not be renamed.
             rotation: rotation.filter(|_| path.as_ref().is_some_and(|path| is_regular && !path.is_symlink())),
             path: path.filter(|_| is_regular),
-            failure: None,
+            failed_at: None,
         })
     }
 
@@ -53,8 +57,11 @@ impl Output {
         if let Some(rotation) = self.rotation
             && rotation.is_due(self.file.metadata()?.len(), length)
         {
+            // The operator may have given others access.
+            let permissions = self.file.metadata()?.permissions();
             rotation.rotate(path)?;
             self.file = append_to(path)?;
+            self.file.set_permissions(permissions)?;
         }
         Ok(())
     }
@@ -67,10 +74,13 @@ fn append_to(path: &Path) -> io::Result<File> {
 impl Write for Output {
     /// If the file cannot be rotated, the line goes to the old one.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        let failure = self.rotate(line.len()).err();
-        let before = std::mem::replace(&mut self.failure, failure.as_ref().map(io::Error::kind));
-        if let Some(error) = failure.filter(|_| before != self.failure) {
-            tracing::error!(%error, "cannot rotate the log file: lines go to the previous file");
+        if self.failed_at.is_none_or(|at| at.elapsed() >= RETRY_ROTATION) {
+            let failure = self.rotate(line.len()).err();
+            let failed_before =
+                std::mem::replace(&mut self.failed_at, failure.as_ref().map(|_| Instant::now()));
+            if let (Some(error), None) = (failure, failed_before) {
+                tracing::error!(%error, "cannot rotate the log file: lines go to the previous file");
+            }
         }
         self.file.write_all(line).map(|()| line.len())
     }
