@@ -6,6 +6,7 @@ from runner import Lane, Step
 DEBIAN_PACKAGES = {
     "/usr/include/google/protobuf/descriptor.proto": "libprotobuf-dev",
     "dig": "dnsutils",
+    "dnsmasq": "dnsmasq-base",
     "etcd": "etcd-server",
     "etcdctl": "etcd-client",
     "fusermount3": "fuse3",
@@ -146,6 +147,13 @@ PROCESSES = [
         f"checks.processes {QUORATE} --jobs 2 under-load",
         "build/client install/weed",
         "etcd ip nft strace fusermount3 openssl",
+        Lane.EXCLUSIVE,
+    ),
+    check(
+        "processes/surroundings",
+        f"checks.processes {QUORATE} --jobs 4 mtu-of-preferred silent-addresses+s3 slow-lookups+quorate blocked-logs no-name-servers client-names",
+        "build/client install/weed",
+        "ip nft dnsmasq dig",
         Lane.EXCLUSIVE,
     ),
     # The simulation of members varies the pairs. Real timing is not repeatable, so these are fixed.
