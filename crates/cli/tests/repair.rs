@@ -393,6 +393,7 @@ async fn a_scrub_does_not_stop_a_single_member_whose_damage_is_not_cached() {
 }
 
 /// The bytes that a process or thread has read from disks, and not from the page cache.
+#[cfg(target_os = "linux")]
 fn read_from_disk(process: &str) -> Option<u64> {
     let counters = fs::read_to_string(format!("/proc/{process}/io")).ok()?;
     counters
@@ -400,6 +401,7 @@ fn read_from_disk(process: &str) -> Option<u64> {
         .find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok())
 }
 
+#[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_scrub_reads_the_disk_although_the_files_are_cached() {
     const VALUES: u64 = 8 << 20;

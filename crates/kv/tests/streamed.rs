@@ -41,7 +41,7 @@ fn apply_bounded(
     at: LogId,
     entry: &bytes::Bytes,
 ) -> (Result<Applied, Error>, Option<StreamedResponse>) {
-    let EntryOutput { result, detail } = kv.apply_entry(at, entry, Returning::Detail);
+    let EntryOutput { result, detail, .. } = kv.apply_entry(at, entry, Returning::Detail);
     match detail {
         Some(Detail::Streamed(complete)) => (result, Some(*complete)),
         _ => (result, None),

@@ -5,9 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use quorate_admin::Millis;
-use quorate_admin::history::{
-    Check, CheckRequest, DetailedPreview, Preview, PreviewRequest, RevertRequest, Reverted,
-};
+use quorate_admin::history::{Check, CheckRequest, DetailedPreview, PreviewRequest, RevertRequest, Reverted};
 use quorate_kv::keyspace::Keyspace;
 use quorate_kv::{AuthError, convert};
 use quorate_proto::etcdserverpb::TxnRequest;

@@ -13,7 +13,7 @@ use crate::keyspace::Horizons;
 use crate::rules::range::{Reader, event};
 use crate::store::chain::Place;
 use crate::store::row::{Change, Changes};
-use crate::types::{Event, EventKind};
+use crate::types::Event;
 use crate::watch::{History, HistoryWanted, event_bytes};
 
 impl Reader<'_> {
