@@ -122,6 +122,25 @@ fn a_repair_lasts_until_the_writes_during_the_rebuild_are_applied() {
     assert_eq!((members.phase(damaged), members.deletions), (None, vec![1]));
 }
 
+/// A repair would replace the state, but could not bring back the entries that the member has acknowledged.
+#[test]
+fn a_log_that_ends_before_the_state_is_not_taken_for_a_damaged_state() {
+    let (mut cluster, member, _) = one_behind(small);
+    cluster.heal();
+    cluster.converge();
+    let (last, mut boot) = (cluster.node(member).raft().log().last(), Boot::new());
+    for record in cluster.host(member).log.records() {
+        boot.record(record);
+    }
+    boot.enable_repair(setup());
+    let ahead = LogId::new(last.term.0, last.index.0 + 1);
+    let started = boot.finish(NodeConfig::new(NodeId(member), 1, 1), None, ahead, ahead.index);
+    assert!(matches!(
+        started,
+        Err(quorate_node::BootError::MachineAhead { .. })
+    ));
+}
+
 #[test]
 fn a_start_restores_only_the_installed_snapshot_and_only_into_an_undamaged_machine() {
     let (mut cluster, behind, _) = one_behind(small);

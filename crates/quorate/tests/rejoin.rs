@@ -93,6 +93,50 @@ async fn a_member_with_a_corrupt_identity_gets_a_new_id_and_keeps_its_old_data()
 }
 
 #[tokio::test]
+async fn an_empty_process_at_the_former_address_of_a_working_member_does_not_replace_it() {
+    let mut cluster = Cluster::prepare(3);
+    let former = cluster.take_listener(3);
+    let (address, mut moved) = (cluster.prepare_member(4), cluster.config(3));
+    moved.members.get_mut(&NodeId(3)).unwrap().addresses = vec![address];
+    cluster.start_member(1).await;
+    cluster.start_member(2).await;
+    let start = async |config, listener| {
+        let builder = Builder::from(config).listener(listener);
+        within(builder.start(Sum::open_eager)).await.unwrap()
+    };
+    let third = start(cluster.config(3), former.try_clone().unwrap()).await;
+    reach(&third.0, add(1), 1).await;
+    stop(third).await;
+    let third = start(moved, cluster.take_listener(4)).await;
+    reach(&third.0, add(1), 2).await;
+    for id in [1, 2] {
+        status_when(cluster.handle(id), |now| {
+            now.peers.get(&NodeId(3)).is_some_and(|it| it.connected)
+        })
+        .await;
+    }
+
+    let mut empty = cluster.config(3);
+    empty.data_dir = cluster.dirs[&4].path().to_owned();
+    let policy = Rejoin::automatic();
+    let advisor = policy.advisor();
+    let run = policy.run(
+        move || Builder::from(empty.clone()).listener(former.try_clone().unwrap()),
+        Sum::open_eager,
+        |_| panic!("the empty process has replaced the member"),
+    );
+    let denial = rejoin::Cause::Denied(quorate_node::rejoin::Denial::Connected);
+    tokio::select! {
+        ended = run => panic!("the process must wait: {ended:?}"),
+        () = until(|| advisor.advice().is_some_and(|advice| advice.cause == denial)) => {}
+    }
+    reach(&third.0, add(1), 3).await;
+    assert!(third.0.status().membership.removed.is_empty());
+    stop(third).await;
+    cluster.stop_all().await;
+}
+
+#[tokio::test]
 async fn an_interrupted_restore_recovery_or_salvage_is_left_to_the_operator() {
     let mut cluster = Cluster::prepare(3);
     let listeners = [1, 2, 3].map(|id| cluster.take_listener(id));

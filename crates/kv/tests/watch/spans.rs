@@ -229,6 +229,39 @@ fn a_watcher_that_many_compactions_overtake_is_canceled_without_later_events() {
 }
 
 #[test]
+fn a_watcher_cannot_be_rewound_between_the_fragments_of_a_revision() {
+    let mut member = Member::new(3000);
+    let options = HubOptions {
+        fragment_bytes: 8 << 10,
+        ..HubOptions::default()
+    };
+    member.hub = Hub::new(options, member.kv.revision(), 0)
+        .with_meter(member.meter.clone())
+        .with_pool(POOL);
+    let (stream, key, range_end) = (member.hub.open(), text("a"), text("b"));
+    member.hub.create(
+        stream,
+        WatchRequest {
+            key,
+            range_end,
+            fragment: true,
+            ..Default::default()
+        },
+    );
+    assert!(member.hub.next(stream).unwrap().created);
+    member.delete();
+    member.hub.publish(&member.kv.take_events().unwrap());
+    let (mut cursor, mut fragments) = (Cursor::new(member.hub.next(stream).unwrap(), None), 0);
+    while !cursor.is_done() {
+        if let Some(response) = cursor.step(&member.kv.event_view(), WINDOW).unwrap() {
+            assert_eq!(cursor.resumable_at().is_none(), response.fragment);
+            fragments += usize::from(response.fragment);
+        }
+    }
+    assert!(fragments > 1);
+}
+
+#[test]
 fn a_response_continues_after_a_snapshot_but_not_after_a_repair() {
     for is_compacted in [false, true] {
         let mut member = Member::new(100);

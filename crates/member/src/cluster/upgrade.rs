@@ -99,7 +99,28 @@ pub(crate) async fn announce(cluster: Arc<Cluster>) {
 
 #[cfg(test)]
 mod tests {
+    use quorate_kv::lease::CHECKPOINT_LEVEL;
+
     use super::*;
+    use crate::cluster::tests::{Members, SECOND, simulate};
+
+    #[test]
+    fn lease_checkpoints_wait_for_their_feature_level() {
+        for level in [CHECKPOINT_LEVEL - 1, CHECKPOINT_LEVEL] {
+            simulate(async |machine| {
+                let mut members = Members::new(machine, 1);
+                members.options.lease_checkpoints = true;
+                members.start_at_level(1, level).await;
+                let members = members.ready().await;
+                members.propose(quorate_kv::Command::grant(7, 60)).await;
+                let last = || members[1].node().status().last_log;
+                tokio::time::sleep(SECOND).await;
+                let before = last();
+                tokio::time::sleep(50 * SECOND).await;
+                assert_eq!(last() != before, level == CHECKPOINT_LEVEL);
+            });
+        }
+    }
 
     #[test]
     fn the_finalized_level_is_that_of_a_new_cluster() {

@@ -321,3 +321,29 @@ impl Drop for Record {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Code;
+
+    #[test]
+    fn an_error_that_may_quote_the_request_is_logged_only_by_its_code() {
+        let (code, message) = (Code::InvalidArgument, || "the value is hunter2".to_owned());
+        let errors = [
+            Error::Refused {
+                code,
+                message: message(),
+            },
+            Error::Forwarded {
+                code,
+                message: message(),
+            },
+            Error::Internal(message()),
+        ];
+        assert_eq!(
+            errors.each_ref().map(error_text),
+            ["InvalidArgument", "InvalidArgument", "Internal"]
+        );
+    }
+}

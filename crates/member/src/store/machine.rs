@@ -340,6 +340,7 @@ mod tests {
     use quorate::DirDisk;
     use quorate_base::Term;
     use quorate_kv::Response;
+    use quorate_testkit::disk::MemDisk;
 
     const TERM: Term = Term(3);
 
@@ -352,6 +353,23 @@ mod tests {
             .apply(at, &command.encode())
             .expect("nothing is wrong with it");
         applied.response
+    }
+
+    #[test]
+    fn a_leader_reads_its_leases_again_after_a_rebuild() {
+        let open = || KvMachine::open(MemDisk::default().shared(), Options::default(), Box::new(())).unwrap();
+        let (mut source, mut leader) = (open(), open());
+        apply(&mut source, &Command::grant(7, 5));
+        let mut snapshot = source.snapshot().unwrap();
+        let chunks = std::iter::repeat_with(|| snapshot.read_chunk(1 << 16).unwrap());
+        let bytes = Vec::from_iter(chunks.take_while(|chunk| !chunk.is_empty())).concat();
+        leader.leases.promote(TERM, Vec::new());
+        assert!(leader.leases.follow(Some(TERM)).is_none());
+        leader.rebuild(source.applied(), &mut &bytes[..]).unwrap();
+        assert!(
+            leader.leases.follow(Some(TERM)).is_some(),
+            "lease 7 would never expire"
+        );
     }
 
     #[test]

@@ -25,7 +25,7 @@ use crate::store::view::{Layers, View};
 use crate::store::wire;
 
 /// The row of a keyspace's horizon. The index needs it to tell which of its deletions are compacted.
-const HORIZON: u8 = 6;
+pub(super) const HORIZON: u8 = 6;
 
 impl Stream {
     /// Leaves out what a commit with this state has. Nothing may have been read yet.

@@ -285,6 +285,22 @@ fn a_tail_must_follow_its_pages_in_order() {
 }
 
 #[test]
+fn a_tail_has_the_horizon_of_each_keyspace() {
+    let kv = source(|kv| {
+        let at = LogId::new(1, kv.applied().index.next().get());
+        kv.apply(at, &crate::keyspace::Command::Separate.encode(None))
+            .unwrap();
+    });
+    let tail = records(&stream(&kv).unwrap()).pop().unwrap();
+    let (mut source, mut keyspaces) = (&tail[..], Vec::new());
+    let (mut input, _) = Input::open(&mut source, kv.applied()).unwrap();
+    while let Some(tag) = input.row().unwrap() {
+        keyspaces.extend((tag == tail::HORIZON).then(|| input.key.clone()));
+    }
+    assert_eq!(keyspaces, [[0], [1]]);
+}
+
+#[test]
 fn a_tail_that_is_added_twice_changes_nothing() {
     let (kv, disk) = (source(|_| {}), MemDisk::default());
     let mut sink = open(&disk).snapshot_sink().unwrap();
