@@ -596,7 +596,7 @@ def runbook(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     if "answers as etcd" not in doctor.stderr or "until the switchover" not in doctor.stderr:
         failures.append(f"doctor: {doctor.stderr}")
     new.switch_over()
-    new.wait_for(f"Stop etcd now: it still answers reads, with stale values at {old.endpoints[0]}")
+    new.wait_for(f"Stop etcd now: it still answers reads, with stale values. It runs at {old.endpoints[0]}")
     if not re.search(r"Final comparison: the copy matches .*\nStop etcd now", member.log_text()):
         failures.append("runbook: the result of the final comparison is missing")
     member.wait_until("the server's metrics", lambda: "etcd_server_has_leader 1" in get(f"{metrics}/metrics")[1], PATIENCE)
@@ -606,6 +606,33 @@ def runbook(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
     old.members[0].kill()
     new.wait_for("etcd no longer answers")
     return failures
+
+
+def unread_output(args: argparse.Namespace, old: Cluster, new: New) -> list[str]:
+    """The switchover completes although nobody reads its messages."""
+    reader, writer = os.pipe()
+    os.set_blocking(writer, False)
+    with contextlib.suppress(BlockingIOError):
+        while True:
+            os.write(writer, b"\n")
+    os.set_blocking(writer, True)
+    name, place = new.peers[0]
+    command = [args.quorate, "migrate", "--from", old.endpoints[0], "--switch", "--", *member_flags(name, place, new.peers)]
+    process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=writer, stderr=writer)
+
+    def has_switched() -> bool:
+        with contextlib.suppress(OSError, http.client.HTTPException):
+            return "quorate_client_connections" in get(f"{new.endpoints[0]}/metrics")[1]
+        return False
+
+    try:
+        wait_for("the new member", has_switched, PATIENCE)
+    finally:
+        process.kill()
+        process.wait()
+        os.close(reader)
+        os.close(writer)
+    return []
 
 
 def certificate_per_member(args: argparse.Namespace) -> list[str]:
@@ -702,7 +729,7 @@ def main() -> None:
     failures: list[str] = []
     # Each with the sizes of the old and the new cluster.
     checks = [(move, 3, args.members), (alone, 3, 3), (late_founder, 3, 2), (late_compaction, 3, 1), (go_back, 3, 1)]
-    checks += [(stop_while_paused, 1, 2), (hung_member, 3, 1), (slow_download, 1, 1), (runbook, 1, 1)]
+    checks += [(stop_while_paused, 1, 2), (hung_member, 3, 1), (slow_download, 1, 1), (runbook, 1, 1), (unread_output, 1, 1)]
     for check, size, count in checks:
         with tempfile.TemporaryDirectory(prefix="interop-migrate-") as scratch, Cluster("etcd", [args.etcd], size=size) as old:
             # A clean shutdown of etcd takes seconds.

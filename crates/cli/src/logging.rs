@@ -6,10 +6,12 @@
 mod output;
 mod queue;
 mod rotation;
+mod stream;
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::collections::BTreeSet;
 use std::fmt::{self, Write as _};
+use std::io::Write as _;
 use std::panic::PanicHookInfo;
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -28,6 +30,7 @@ use crate::output::{readable, readable_json};
 use output::Output;
 use queue::Queue;
 use rotation::Rotation;
+pub use stream::Stream;
 
 /// How long the end of the process waits for the last lines.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -45,6 +48,19 @@ pub enum Format {
     Console,
 }
 
+fn open(values: &Values) -> Result<(BTreeSet<&str>, Vec<Output>), String> {
+    let (rotation, names) = (Rotation::of(values)?, output_names(values.get("log-outputs"))?);
+    let open =
+        |name: &&str| Output::open(name, rotation).map_err(|error| format!("--log-outputs={name}: {error}"));
+    let outputs = names.iter().map(open).collect::<Result<_, _>>()?;
+    Ok((names, outputs))
+}
+
+/// Fails if [`start`] would.
+pub fn check(values: &Values) -> Result<(), String> {
+    open(values).map(drop)
+}
+
 /// Starts logging as the flags say. An error names the flag.
 pub fn start(values: &Values) -> Result<(), String> {
     let level = match values.get("log-level") {
@@ -53,11 +69,7 @@ pub fn start(values: &Values) -> Result<(), String> {
         "warn" => LevelFilter::WARN,
         _ => LevelFilter::ERROR,
     };
-    let rotation = Rotation::of(values)?;
-    let names = output_names(values.get("log-outputs"))?;
-    let open =
-        |name: &&str| Output::open(name, rotation).map_err(|error| format!("--log-outputs={name}: {error}"));
-    let outputs = names.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+    let (names, outputs) = open(values)?;
     let is_rotated = outputs.iter().any(Output::is_rotated);
     let json = match values.program {
         Program::Quorate => Format::Json,
@@ -78,8 +90,13 @@ pub fn start(values: &Values) -> Result<(), String> {
         stderr.push(describe(panic).into());
         stderr.flush(Instant::now() + PANIC_TIMEOUT);
     }));
-    if rotation.is_some() && !is_rotated {
-        tracing::warn!("--enable-log-rotation has no effect, because --log-outputs names no regular file");
+    let rotates = values.is_true("enable-log-rotation");
+    if rotates && !is_rotated {
+        tracing::warn!(
+            "--enable-log-rotation has no effect: --log-outputs must name a regular file, and not a link"
+        );
+    } else if !rotates && values.is_set("log-rotation-config-json") {
+        tracing::warn!("--log-rotation-config-json has no effect without --enable-log-rotation");
     }
     Ok(())
 }
@@ -102,7 +119,8 @@ fn with_lines<T>(look: impl Fn(&Lines) -> T) -> Option<T> {
 /// Prints a line on standard error. While logging runs, the line follows those that are queued, and this does not wait.
 pub fn print_error(text: &str) {
     if with_lines(|lines| lines.stderr.push(format!("{text}\n").into())).is_none() {
-        eprintln!("{text}");
+        // The exit code still tells, if this cannot be written.
+        let _ = writeln!(std::io::stderr(), "{text}");
     }
 }
 
@@ -111,7 +129,7 @@ pub fn flush() {
     let deadline = Instant::now() + EXIT_TIMEOUT;
     with_lines(|lines| {
         let queues = lines.queues.iter().chain([&lines.stderr]);
-        queues.for_each(|queue| queue.flush(deadline));
+        queues.for_each(|queue| _ = queue.flush(deadline));
     });
 }
 

@@ -29,7 +29,7 @@ use args::MigrateArgs;
 use operator::Terminal;
 use preflight::Problems;
 use probes::Probes;
-use report::{Printer, say};
+use report::Printer;
 use termination::Termination;
 
 /// The time limit for connecting to a source member.
@@ -74,8 +74,9 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
         }
         None => None,
     };
-    // The server opens its audit log only after the switchover, when a failure would be an outage.
+    // The server opens its logs only after the switchover, when a failure would be an outage.
     problems.record(serve::audit::check(args.serve.clone()));
+    problems.record(serve::check_log(args.serve.clone()));
     let target = founder.as_ref().map(|(target, ..)| target);
     let source = problems.record(source_of(args, target));
     // The copy blocks this thread for minutes, so probes and signals need another one.
@@ -136,7 +137,7 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
     };
     printer.switched(&switchover);
     if termination.is_pending() {
-        say("Stopped after the switchover. The same command starts this member.");
+        printer.say("Stopped after the switchover. The same command starts this member.");
         return Ok(());
     }
     reminder::start(runtime, source, printer, Some(switchover));

@@ -135,6 +135,11 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     }
 }
 
+/// Fails if a server with these flags could not start its log.
+pub fn check_log(args: Vec<String>) -> Result<(), Failure> {
+    logging::check(&flags_of(args)?).map_err(Failure::usage)
+}
+
 /// Tries to listen at each address, and yields the errors.
 fn unavailable_addresses(settings: &Settings) -> impl Iterator<Item = Failure> {
     let peers = settings

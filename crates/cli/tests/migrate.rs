@@ -84,6 +84,7 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
     let mut new = Server::single(dir.path(), &[]);
     new.add_flag(&format!("--data-dir={}", used.display()));
     new.add_flag(&format!("--audit-log={}/none/audit.log", used.display()));
+    new.add_flag(&format!("--log-outputs={}/none/server.log", used.display()));
     let said = |from: &str, user: &str| {
         let args = ["migrate", "--from", from, "--user", user, "--"];
         let flags = new.flags().iter().map(String::as_str);
@@ -96,6 +97,7 @@ async fn all_problems_of_a_migration_are_reported_at_once() {
     for problem in [
         "for example --data-dir",
         "audit.log: No such file",
+        "server.log: No such file",
         "more than one cluster",
         "runs Quorate, not etcd",
     ] {

@@ -5,6 +5,7 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use crate::logging::Stream;
 use crate::output;
 
 /// Width of the bar in characters.
@@ -18,6 +19,8 @@ pub struct Progress {
     drawn: bool,
     terminal: bool,
     last: Option<(String, Instant)>,
+    /// Without this, the work waits for the reader.
+    stream: Option<Stream>,
 }
 
 impl Progress {
@@ -28,6 +31,22 @@ impl Progress {
             drawn: false,
             terminal: io::stderr().is_terminal() && !dumb,
             last: None,
+            stream: None,
+        }
+    }
+
+    /// For work that must continue while nobody reads standard error.
+    pub fn without_waiting() -> Progress {
+        let mut progress = Progress::new();
+        progress.stream = Some(Stream::stderr());
+        progress
+    }
+
+    fn say(&self, text: &str) {
+        match &self.stream {
+            Some(stream) => stream.print(text),
+            // The work continues even if nobody can read about it.
+            None => _ = io::stderr().write_all(text.as_bytes()),
         }
     }
 
@@ -54,10 +73,10 @@ impl Progress {
             // Some terminals do not report their width.
             let width = output::width(&io::stderr()).unwrap_or(80).max(20);
             let line: String = text.chars().take(width - 1).collect();
-            say(&format!("\r\x1b[2K{line}"));
+            self.say(&format!("\r\x1b[2K{line}"));
             self.drawn = true;
         } else if self.is_news(what) {
-            say(&format!("{text}\n"));
+            self.say(&format!("{text}\n"));
             self.last = Some((what.to_owned(), Instant::now()));
         }
     }
@@ -76,7 +95,7 @@ impl Progress {
     /// Ends the line, so that other text may follow.
     pub fn pause(&mut self) {
         if std::mem::take(&mut self.drawn) {
-            say("\n");
+            self.say("\n");
         }
     }
 }
@@ -117,12 +136,6 @@ fn text(what: &str, done: Option<Done>, with_bar: bool, amount: fn(u64) -> Strin
     let full = (share * WIDTH as f64).floor() as usize;
     let bar = "#".repeat(full) + &"-".repeat(WIDTH - full);
     format!("[{bar}] {percent:>3} %  {what} ({done} of {all})")
-}
-
-fn say(text: &str) {
-    let mut out = io::stderr().lock();
-    // The work continues even if nobody can read about it.
-    let _ = out.write_all(text.as_bytes()).and_then(|()| out.flush());
 }
 
 #[cfg(test)]

@@ -65,11 +65,12 @@ impl Queue {
         self.has_lines.notify_one();
     }
 
-    /// Waits until all lines are written, or until the deadline.
-    pub fn flush(&self, deadline: Instant) {
+    /// Waits until all lines are written, or until the deadline. Returns whether they are written.
+    pub fn flush(&self, deadline: Instant) -> bool {
         let timeout = deadline.saturating_duration_since(Instant::now());
         let is_busy = |state: &mut State| state.is_writing || !state.lines.is_empty();
-        drop(self.is_idle.wait_timeout_while(self.state(), timeout, is_busy));
+        let waited = self.is_idle.wait_timeout_while(self.state(), timeout, is_busy);
+        !waited.unwrap_or_else(PoisonError::into_inner).1.timed_out()
     }
 
     /// Waits for a line. Also returns the number of lines that were dropped before it.

@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep_until};
 use super::report::say;
 use super::termination::Termination;
 use crate::client::Failure;
+use crate::logging::Stream;
 use crate::serve;
 
 /// How often the file that requests the switchover is checked.
@@ -26,6 +27,7 @@ const RETRY_AFTER: Duration = Duration::from_secs(30);
 /// The terminal and the signals of this process.
 pub struct Terminal<'a> {
     termination: &'a Termination,
+    stdout: Stream,
     usr1: Signal,
     enter: Option<mpsc::Receiver<()>>,
     file: Option<PathBuf>,
@@ -44,6 +46,7 @@ impl<'a> Terminal<'a> {
         let usr1 = signal(SignalKind::user_defined1());
         Ok(Terminal {
             termination,
+            stdout: Stream::stdout(),
             usr1: usr1.map_err(|error| Failure::refused(error.to_string()))?,
             enter: None,
             file,
@@ -59,10 +62,13 @@ impl Operator for Terminal<'_> {
         let enter = self.enter.get_or_insert_with(lines);
         while enter.try_recv().is_ok() {}
         let process = std::process::id();
-        say(&match &self.file {
-            Some(file) => format!("The switchover begins once {} exists.", file.display()),
-            None => format!("To switch over, press Enter or run: kill -USR1 {process}"),
-        });
+        say(
+            &self.stdout,
+            &match &self.file {
+                Some(file) => format!("The switchover begins once {} exists.", file.display()),
+                None => format!("To switch over, press Enter or run: kill -USR1 {process}"),
+            },
+        );
         Ok(())
     }
 

@@ -1,6 +1,5 @@
 //! Prints the events of a migration, and adds remedies to its errors.
 
-use std::io::{self, Write};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -11,6 +10,7 @@ use quorate_backup::migrate::{
 use crate::client::Failure;
 use crate::client::advice::with_advice;
 use crate::client::progress::{Done, Progress};
+use crate::logging::Stream;
 use crate::{notify, output};
 
 /// The message for a stop on request.
@@ -24,6 +24,7 @@ pub struct Printer {
     disarm: String,
     progress: Arc<Mutex<Progress>>,
     is_ready: Arc<AtomicBool>,
+    stdout: Stream,
 }
 
 impl Printer {
@@ -32,8 +33,9 @@ impl Printer {
         let endpoints = output::shell_word(&endpoints.join(","));
         Printer {
             disarm: format!("quorate alarm disarm --endpoints {endpoints}"),
-            progress: Arc::new(Mutex::new(Progress::new())),
+            progress: Arc::new(Mutex::new(Progress::without_waiting())),
             is_ready: Arc::default(),
+            stdout: Stream::stdout(),
         }
     }
 
@@ -136,7 +138,7 @@ impl Printer {
     pub fn still_running(&self, endpoints: &[&str]) {
         self.say(&match endpoints {
             [] => "etcd no longer answers at the endpoints of --from.".to_owned(),
-            _ => format!("{STOP_ETCD} at {}.", endpoints.join(", ")),
+            _ => format!("{STOP_ETCD}. It runs at {}.", endpoints.join(", ")),
         });
     }
 
@@ -195,9 +197,10 @@ impl Printer {
         self.progress().show(what, Some(Done { done, all }));
     }
 
-    fn say(&self, text: &str) {
+    /// Prints a line.
+    pub fn say(&self, text: &str) {
         self.progress().pause();
-        say(text);
+        say(&self.stdout, text);
     }
 
     fn progress(&self) -> MutexGuard<'_, Progress> {
@@ -274,9 +277,7 @@ fn size(bytes: u64) -> String {
     output::size(i64::try_from(bytes).unwrap_or(i64::MAX))
 }
 
-/// Prints a line. Nothing depends on whether anybody can read it.
-pub fn say(text: &str) {
-    let text = output::readable_lines(text.as_bytes());
-    let mut out = io::stdout().lock();
-    let _ = writeln!(out, "{text}").and_then(|()| out.flush());
+/// Prints a line. A reader that has stopped must not prolong the pause of writes.
+pub fn say(stream: &Stream, text: &str) {
+    stream.print(&(output::readable_lines(text.as_bytes()) + "\n"));
 }

@@ -9,6 +9,7 @@ use futures_util::FutureExt;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 use super::report::{STOPPED, say};
+use crate::logging::Stream;
 
 /// The signals that have arrived since it was created.
 pub struct Termination {
@@ -33,16 +34,17 @@ impl Termination {
             reaction: Arc::new(Mutex::new(Reaction::Succeed)),
         };
         let (mut signals, reaction) = (Signals::new()?, termination.reaction.clone());
+        let (stdout, stderr) = (Stream::stdout(), Stream::stderr());
         tokio::spawn(async move {
             signals.next().await;
             // The next run deletes the partial copy.
             match &*reaction.lock().unwrap_or_else(PoisonError::into_inner) {
                 Reaction::Succeed => {
-                    say(STOPPED);
+                    say(&stdout, STOPPED);
                     std::process::exit(0);
                 }
                 Reaction::Fail(why) => {
-                    crate::output::report(why);
+                    say(&stderr, &format!("quorate: {why}"));
                     std::process::exit(1);
                 }
                 Reaction::Defer => {}

@@ -47,8 +47,8 @@ fn with_output<T>(
         .map_err(|error| Failure::refused(format!("--audit-log={name}: {error}")))
 }
 
-/// Whether the audit log would go to this output of the server's own log. That one is written by the threads that emit
-/// its lines, Raft's among them, so a pipe that the audit log fills would block them.
+/// Whether the audit log would go to this output of the server's own log. A pipe that the audit log fills would make
+/// that log drop its lines.
 fn is_shared(audit: Option<&Path>, output: &str) -> bool {
     let output = Path::new(match output {
         "default" | "stderr" | "systemd/journal" => "/dev/stderr",
