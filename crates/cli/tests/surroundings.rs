@@ -11,6 +11,7 @@ use std::process::{Command, Stdio};
 use rustix::fs::OFlags;
 
 use crate::common::certs::Certs;
+use crate::common::small_disk::SmallDisk;
 use crate::common::{
     Cluster, Process, QUORATE, Server, fresh_dir, http_get, quorate_ok, quorate_until_ok, refuses, says,
     serve_command, skip, wait_for, without_settings,
@@ -90,6 +91,54 @@ async fn a_fatal_error_ends_the_process_although_it_cannot_be_printed() {
     let _pipe = start_with_blocked_log(dir.path(), &mut server);
     server.explain("refused-start");
     assert!(!server.wait_for_end().await.success());
+}
+
+#[test]
+fn an_error_that_cannot_be_written_keeps_its_exit_code() {
+    let (reader, closed) = std::io::pipe().unwrap();
+    drop(reader);
+    let status = serve_command(&["--no-such-flag".to_owned()])
+        .stderr(closed)
+        .status();
+    assert_eq!(status.unwrap().code(), Some(2));
+}
+
+#[tokio::test]
+async fn a_member_starts_before_the_reader_of_its_log() {
+    let dir = fresh_dir("unread-log");
+    let fifo = dir.path().join("fifo");
+    make_fifo(&fifo);
+    let mut server = Server::single(dir.path(), &[&format!("--log-outputs=stderr,{}", fifo.display())]);
+    server.start_and_serve().await;
+}
+
+#[tokio::test]
+async fn a_line_that_a_full_disk_has_cut_does_not_spoil_the_notice_after_it() {
+    let dir = fresh_dir("full-log");
+    let logs = dir.path().join("logs");
+    let Some(disk) = SmallDisk::mount(&logs, "4k") else {
+        return;
+    };
+    let path = logs.join("log");
+    fs::write(&path, "\n".repeat(4080)).unwrap();
+    let outputs = format!("--log-outputs={}", path.display());
+    let mut server = Server::single(dir.path(), &[&outputs, "--log-format=json"]);
+    server.start_and_serve().await;
+    let has_dropped = |page: &String| !page.contains("quorate_log_dropped_lines_total 0");
+    wait_for("a dropped line", async || {
+        http_get(server.client_port, "/metrics").filter(has_dropped)
+    })
+    .await;
+    disk.resize("1m");
+    server.terminate();
+    server.wait_for_end().await;
+    let log = fs::read_to_string(path).unwrap();
+    let notice = log
+        .lines()
+        .find(|line| line.contains("log lines were dropped"))
+        .expect(&log);
+    let notice: serde_json::Value = serde_json::from_str(notice).expect(notice);
+    says(notice["cause"].as_str().unwrap(), &["No space left"]);
 }
 
 #[tokio::test]

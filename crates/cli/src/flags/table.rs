@@ -292,7 +292,7 @@ pub const TABLE: &[Flag] = &[
     as_etcd(Section::Consul, "consul-retention", Duration, "1h", "How long old versions of Consul's keys are kept for history and revert. They take at most about 1/16 of the quota, or 1 GiB."),
     as_etcd(Section::Monitoring, "log-level", Word(&["debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info", "Log level: debug, info, warn or error. dpanic, panic and fatal are treated as error."),
     as_etcd(Section::Monitoring, "log-format", Word(&["json", "console", "text"]), "json", "Log format: json or console (alias: text). If unset, console is used on a terminal and json elsewhere."),
-    as_etcd(Section::Monitoring, "log-outputs", List, "default", "Log destination: stderr (aliases: default, systemd/journal), stdout, or the path of one file."),
+    as_etcd(Section::Monitoring, "log-outputs", List, "default", "Log destinations: stderr (aliases: default, systemd/journal), stdout, or the path of a file."),
     as_etcd(Section::Monitoring, "enable-log-rotation", Bool, "false", "Rotate the file in --log-outputs when it is full. Rotation by another program, such as logrotate, needs no flag and no signal."),
     as_etcd(Section::Monitoring, "log-rotation-config-json", Text, "{\"maxsize\": 100, \"maxage\": 0, \"maxbackups\": 0, \"localtime\": false, \"compress\": false}", "Limits of --enable-log-rotation: the size of a file in MiB, the age of old files in days and their number (0: no limit), whether their names use local time, and whether they are compressed."),
     as_etcd(Section::Monitoring, "audit-log", Text, "", "Record logins, denials, administration and writes as JSON lines in this file, or on stdout."),

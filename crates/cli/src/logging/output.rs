@@ -3,6 +3,7 @@
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
+use std::os::unix::fs::FileTypeExt;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -19,6 +20,8 @@ pub(super) struct Output {
     rotation: Option<Rotation>,
     /// When the last rotation has failed, unless one has succeeded since.
     failed_at: Option<Instant>,
+    /// Whether a full disk has taken only a part of the last line.
+    is_torn: bool,
 }
 
 impl Output {
@@ -37,6 +40,7 @@ impl Output {
             rotation: rotation.filter(|_| path.as_ref().is_some_and(|path| is_regular && !path.is_symlink())),
             path: path.filter(|_| is_regular),
             failed_at: None,
+            is_torn: false,
         })
     }
 
@@ -68,7 +72,13 @@ impl Output {
 }
 
 fn append_to(path: &Path) -> io::Result<File> {
-    OpenOptions::new().create(true).append(true).open(path)
+    // With read access, opening a FIFO does not wait for its reader.
+    let is_fifo = path.metadata().is_ok_and(|it| it.file_type().is_fifo());
+    OpenOptions::new()
+        .create(true)
+        .append(true)
+        .read(is_fifo)
+        .open(path)
 }
 
 impl Write for Output {
@@ -82,7 +92,15 @@ impl Write for Output {
                 tracing::error!(%error, "cannot rotate the log file: lines go to the previous file");
             }
         }
-        self.file.write_all(line).map(|()| line.len())
+        if self.is_torn {
+            self.file.write_all(b"\n")?;
+        }
+        self.is_torn = false;
+        let written = self.file.write(line)?;
+        self.file
+            .write_all(&line[written..])
+            .inspect_err(|_| self.is_torn = true)?;
+        Ok(line.len())
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -10,15 +10,16 @@ use file_rotate::compression::Compression;
 use file_rotate::suffix::{Representation, SuffixScheme};
 use file_rotate::{ContentLimit, FileRotate};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 
 use crate::flags::Values;
 
 const DEFAULT_MEBIBYTES: u32 = 100;
 const SUFFIX: &str = "%Y-%m-%dT%H-%M-%S%.6f";
 
-/// The value of `--log-rotation-config-json`. As in etcd, other keys are ignored.
+/// The value of `--log-rotation-config-json`.
 #[derive(Clone, Copy, Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, deny_unknown_fields)]
 pub(super) struct Rotation {
     /// In MiB; 0 is the default.
     maxsize: u32,
@@ -28,6 +29,9 @@ pub(super) struct Rotation {
     maxbackups: usize,
     localtime: bool,
     compress: bool,
+    /// etcd replaces this with the path in `--log-outputs`.
+    #[serde(rename = "filename")]
+    _filename: IgnoredAny,
 }
 
 impl Rotation {
