@@ -19,8 +19,8 @@ const MAX_CLOCK_OFFSET_MS: u64 = 1000;
 pub(super) fn certificates(cluster: &Cluster, check: &mut Check) {
     const RENEW: &str = "Issue a new one, for example with `quorate cert renew DIRECTORY`, and install it over the \
                          old one. No restart is needed.";
-    const REPLACE_CA: &str = "Renew that CA in the CA file or in the certificate's chain, or follow \"Replace the \
-                              CA\" in the manual. No restart is needed.";
+    const REPLACE_CA: &str = "Follow \"Replace the CA\" in the manual, or install that CA's successor from its \
+                              issuer. Then issue new certificates. No restart is needed.";
     const REINSTALL: &str = "Install a correct certificate or CA file before you restart any member: only the open \
                              connections still work. The members reload changed files.";
     let mut all = Vec::new();
@@ -30,7 +30,10 @@ pub(super) fn certificates(cluster: &Cluster, check: &mut Check) {
             let left = certificate.expires.saturating_sub(report.time);
             let ca_left = certificate.ca_expires.map(|at| at.saturating_sub(report.time));
             all.push(left);
-            check_expiry(check, &format!("The certificate of {port}"), left, RENEW);
+            // No renewal outlasts the CA, which has a finding of its own.
+            if ca_left.is_none_or(|ca_left| left < ca_left) {
+                check_expiry(check, &format!("The certificate of {port}"), left, RENEW);
+            }
             if let Some(left) = ca_left {
                 check_expiry(check, &format!("A CA of {port}"), left, REPLACE_CA);
             }
