@@ -122,6 +122,10 @@ impl Resolver {
                     Ok(records) => return Ok(records),
                     Err(wrong) => why = format!("{server}: {wrong}"),
                 },
+                // This is how a socket reports its timeout.
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+                    why = format!("{server}: no response")
+                }
                 Err(error) => why = format!("{server}: {error}"),
             }
         }

@@ -14,7 +14,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixListener, UnixStream};
 
-use super::net::{Resolver, split_address};
+use super::net::{Resolver, connect_to_any, split_address};
 use super::unix_socket::UnixSocket;
 
 /// A connection that carries bytes in order, in both directions.
@@ -63,6 +63,10 @@ pub trait Transport: Send + Sync + Debug + 'static {
     /// the task continues. If the transport listens nowhere, as in a cluster of one, this never resolves.
     fn accept(&self) -> Connecting<'_, Accepted>;
 }
+
+/// Shorter than the limit of a whole attempt to reach a peer, so that the error does not blame the peer. The lookup
+/// continues, and serves the next attempt.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The address of a Unix domain socket begins with this. The rest is the path.
 pub(crate) const SOCKET_SCHEME: &str = "unix://";
@@ -154,7 +158,11 @@ impl Transport for TcpTransport {
                 return Err(io::Error::new(io::ErrorKind::Unsupported, why));
             }
             let (host, port) = split_address(address)?;
-            let stream = self.resolver.connect(host, port).await?;
+            let lookup = async { self.resolver.look_up(host).await.addresses(port).await };
+            let addresses = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
+            let addresses = addresses
+                .map_err(|_| io::Error::new(io::ErrorKind::TimedOut, "no name server has answered yet"))??;
+            let stream = connect_to_any(addresses).await.map_err(|(_, error)| error)?;
             tune(&stream, self.dead_after)?;
             Ok(Box::new(stream) as Box<dyn Stream>)
         })
