@@ -196,12 +196,13 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_agrees_after_every_compared_entry() {
+    fn a_majority_agrees_with_one_rival_wherever_they_were_compared() {
         // The samples are (peer, index, hash).
         for (voters, samples, expected) in [
             (3, [(2, 4, 1), (3, 4, 1), (2, 8, 3), (3, 8, 3)], true),
             (3, [(2, 4, 1), (3, 4, 2), (2, 8, 3), (3, 8, 3)], false),
-            (5, [(2, 4, 1), (3, 4, 1), (2, 8, 2), (4, 8, 2)], false),
+            (5, [(2, 4, 1), (3, 4, 1), (2, 8, 2), (4, 8, 2)], true),
+            (5, [(2, 4, 1), (3, 4, 1), (2, 8, 2), (4, 8, 3)], false),
         ] {
             let mut hashes = StateHashes::default();
             hashes.record(Index(4), 0);

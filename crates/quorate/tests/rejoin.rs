@@ -95,19 +95,24 @@ async fn a_member_with_a_corrupt_identity_gets_a_new_id_and_keeps_its_old_data()
 #[tokio::test]
 async fn an_empty_process_at_the_former_address_of_a_working_member_does_not_replace_it() {
     let mut cluster = Cluster::prepare(3);
-    let former = cluster.take_listener(3);
-    let (address, mut moved) = (cluster.prepare_member(4), cluster.config(3));
-    moved.members.get_mut(&NodeId(3)).unwrap().addresses = vec![address];
-    cluster.start_member(1).await;
-    cluster.start_member(2).await;
-    let start = async |config, listener| {
-        let builder = Builder::from(config).listener(listener);
-        within(builder.start(Sum::open_eager)).await.unwrap()
-    };
-    let third = start(cluster.config(3), former.try_clone().unwrap()).await;
-    reach(&third.0, add(1), 1).await;
-    stop(third).await;
-    let third = start(moved, cluster.take_listener(4)).await;
+    // Member 3 is registered at both addresses, and listens only at the second.
+    let (former, second) = (cluster.take_listener(3), cluster.prepare_member(4));
+    let configs = [1, 2, 3].map(|id| {
+        let mut config = cluster.config(id);
+        config
+            .members
+            .get_mut(&NodeId(3))
+            .unwrap()
+            .addresses
+            .push(second.clone());
+        config
+    });
+    let [first, other, moved] = configs;
+    cluster.start_with(1, first, None).await;
+    cluster.start_with(2, other, None).await;
+    reach(cluster.handle(1), add(1), 1).await;
+    let builder = Builder::from(moved).listener(cluster.take_listener(4));
+    let third = within(builder.start(Sum::open_eager)).await.unwrap();
     reach(&third.0, add(1), 2).await;
     for id in [1, 2] {
         status_when(cluster.handle(id), |now| {

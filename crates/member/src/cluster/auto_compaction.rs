@@ -220,8 +220,8 @@ mod tests {
             for _ in 0..8 {
                 members.stop(1).await;
                 members = members.ready().await;
-                for _ in 0..10 {
-                    let revision = members.consul(Verb::Set, "key").await;
+                for verb in [Verb::Set, Verb::Delete].repeat(5) {
+                    let revision = members.consul(verb, "key").await;
                     written.push((tokio::time::Instant::now(), revision));
                     tokio::time::sleep(SECOND).await;
                 }
@@ -236,7 +236,7 @@ mod tests {
                         } else {
                             age < 3 * retention
                         },
-                        "{age:?}"
+                        "revision {revision} is {age:?} old, and {compacted} is compacted"
                     );
                 }
             }
