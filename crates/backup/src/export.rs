@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use bytes::{Bytes, BytesMut};
 use prost::Message;
 use quorate_kv::{Contents, ReadView};
-use quorate_replica::MemberInfo;
+use quorate_member::MemberInfo;
 use ring::digest;
 use serde_json::json;
 use tokio::sync::mpsc;
@@ -67,7 +67,7 @@ pub fn export(view: ReadView, members: Vec<MemberInfo>) -> mpsc::Receiver<io::Re
 pub fn export_until(
     view: ReadView,
     members: Vec<MemberInfo>,
-    outgrown: impl Future<Output = quorate_replica::Error> + Send + 'static,
+    outgrown: impl Future<Output = quorate_member::Error> + Send + 'static,
 ) -> mpsc::Receiver<io::Result<Part>> {
     let (mut exported, (parts, taken)) = (export(view, members), mpsc::channel(1));
     tokio::spawn(async move {

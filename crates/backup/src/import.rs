@@ -30,7 +30,7 @@ use super::replay::{self, ClusterVersion, Replay};
 use super::wrapping::Wrapping;
 use super::{invalid, tree_check, unreadable};
 use crate::NodeConfigSource;
-use quorate_replica::Member;
+use quorate_member::Member;
 
 /// There must be room for further revisions.
 pub(super) const MAX_REVISION: i64 = 1 << 62;

@@ -14,7 +14,7 @@ use prost::Message;
 use quorate::NodeId;
 
 use super::{invalid, unreadable};
-use quorate_replica::Member;
+use quorate_member::Member;
 
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;

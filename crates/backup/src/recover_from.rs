@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate::recover::{RecoverError, Recovery};
 use quorate::rejoin::{Recoverer, Rejoin};
-use quorate_replica::{files, recover};
+use quorate_member::{files, recover};
 
 use crate::{Bump, recover_and_bump};
 

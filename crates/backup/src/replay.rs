@@ -17,7 +17,7 @@ use quorate_proto::quoratepb::auth_command::Change;
 use super::{Bump, invalid, unreadable};
 pub(super) use etcd_rules::ClusterVersion;
 use quorate_kv::convert;
-use quorate_replica::stored_hash;
+use quorate_member::stored_hash;
 
 /// A request in the log. Left out are those that change nothing in the store: reads, logins, and what members
 /// tell each other about themselves.

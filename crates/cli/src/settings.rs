@@ -108,7 +108,7 @@ pub struct Settings {
     /// When members compare their keys.
     pub consistency: ConsistencyChecks,
     /// Scrubbing and the repair of the store.
-    pub repair: quorate_replica::RepairOptions,
+    pub repair: quorate_member::RepairOptions,
     /// Whether changes that cost the quorum are refused.
     pub strict_reconfig_check: bool,
     /// How many learners may be added.

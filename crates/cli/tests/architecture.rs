@@ -65,22 +65,6 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ),
     ("quorate-compare", &["quorate-proto", "quorate-testkit"]),
     (
-        "quorate-diagnostics",
-        &[
-            "quorate-admin",
-            "quorate-base",
-            "quorate-env",
-            "quorate",
-            "quorate-kv",
-            "quorate-member",
-            "quorate-proto",
-        ],
-    ),
-    (
-        "quorate-replica",
-        &["quorate", "quorate-diagnostics", "quorate-member"],
-    ),
-    (
         "quorate-member",
         &[
             "quorate-admin",
@@ -101,7 +85,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-base",
             "quorate-env",
             "quorate-kv",
-            "quorate-replica",
+            "quorate-member",
         ],
     ),
     (
@@ -113,7 +97,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-client",
             "quorate-kv",
             "quorate-proto",
-            "quorate-replica",
+            "quorate-member",
             "quorate-witness",
         ],
     ),
@@ -124,7 +108,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-backup",
             "quorate-kv",
             "quorate-proto",
-            "quorate-replica",
+            "quorate-member",
         ],
     ),
     ("quorate-zookeeper-proto", &["quorate-kv"]),
@@ -133,11 +117,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &[
             "quorate",
             "quorate-kv",
-            "quorate-replica",
+            "quorate-member",
             "quorate-zookeeper-proto",
         ],
     ),
-    ("quorate-consul", &["quorate", "quorate-kv", "quorate-replica"]),
+    ("quorate-consul", &["quorate", "quorate-kv", "quorate-member"]),
     (
         "quorate-server",
         &[
@@ -149,7 +133,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-etcd",
             "quorate-consul",
             "quorate-kv",
-            "quorate-replica",
+            "quorate-member",
             "quorate-zookeeper",
         ],
     ),
@@ -182,7 +166,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-env",
             "quorate-kv",
             "quorate-node",
-            "quorate-replica",
+            "quorate-member",
             "quorate-test-cluster",
             "quorate-testkit",
         ],
@@ -205,7 +189,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-admin",
             "quorate-console",
             "quorate-load",
-            "quorate-replica",
+            "quorate-member",
             "quorate-server",
             "quorate-witness",
             "quorate-zookeeper",
@@ -317,11 +301,11 @@ fn the_tests_reuse_the_build_of_the_demo() {
 }
 
 #[test]
-fn the_replica_knows_no_protocol_and_the_libraries_no_command_line() {
+fn the_member_knows_no_protocol_and_the_libraries_no_command_line() {
     let uses = |package, dependency| tree(package).contains(&format!(" {dependency} v"));
     for protocol in ["tonic", "hyper", "axum", "http"] {
         assert!(uses("quorate-server", protocol));
-        assert!(!uses("quorate-replica", protocol), "{protocol}");
+        assert!(!uses("quorate-member", protocol), "{protocol}");
     }
     assert!(uses("quorate-cli", "clap"));
     for library in ["quorate-server", "quorate-load"] {

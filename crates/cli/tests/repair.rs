@@ -338,7 +338,7 @@ fn forge(server: &Server) {
 
 /// Writes the record of a member whose store was last used by 0.3.0.
 fn leave_unverified(server: &Server) {
-    let history = json!({ "compared": quorate_replica::now_millis() });
+    let history = json!({ "compared": quorate_member::now_millis() });
     fs::write(server.data_dir.join("repair-history"), history.to_string()).unwrap();
 }
 
@@ -444,7 +444,7 @@ async fn a_single_member_resumes_its_scrub_and_only_reports_damage() {
     put_value(std::slice::from_ref(&server)).await;
     server.kill();
     // The next scrub would be due in 18 hours.
-    let interrupted = json!({ "scrub_started": quorate_replica::now_millis(), "scrub_position": [1], "structure_verified": true });
+    let interrupted = json!({ "scrub_started": quorate_member::now_millis(), "scrub_position": [1], "structure_verified": true });
     fs::write(server.data_dir.join("repair-history"), interrupted.to_string()).unwrap();
     server.start_and_serve().await;
     until_reported(&server, &server, |it| it["scrub"]["last_completed"].is_u64()).await;

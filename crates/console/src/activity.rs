@@ -1,8 +1,8 @@
 //! The `top` call: asks every member for its recent activity and merges the reports.
 
 use quorate_admin::activity::{Activity, ActivityRequest};
-use quorate_replica::Root;
-use quorate_replica::activity::{MAX_ROWS, merge_reports, row_limit};
+use quorate_member::Root;
+use quorate_member::activity::{MAX_ROWS, merge_reports, row_limit};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;

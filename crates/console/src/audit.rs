@@ -1,7 +1,7 @@
 //! Describes the calls of the admin API for the audit log. Only the fields that are named here reach it.
 
 use quorate_admin::{Blob, Call, Id, Kind};
-use quorate_replica::audit::{Details, Outcome, Protocol, Record};
+use quorate_member::audit::{Details, Outcome, Protocol, Record};
 use serde::Deserialize;
 
 use crate::{Context, Error};
@@ -83,7 +83,7 @@ pub(crate) fn end(mut audit: Record, kind: Kind, result: &Result<Vec<u8>, Error>
             });
             audit.end_with_error(None);
         }
-        Err(Error::Replica(error @ quorate_replica::Error::Store(_))) => audit.end_with_error(Some(error)),
+        Err(Error::Replica(error @ quorate_member::Error::Store(_))) => audit.end_with_error(Some(error)),
         // These texts may quote the request.
         Err(Error::Invalid(_)) => audit.end_as(Outcome::Failed, None),
         // A write may have several steps, such as the batches of a revert, and fail after the first.

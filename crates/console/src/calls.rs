@@ -8,7 +8,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quorate_admin::wire::Frame;
 use quorate_admin::{self as admin, Call, Kind};
-use quorate_replica::Reporter;
+use quorate_member::Reporter;
 use tokio::task::JoinSet;
 
 use crate::http::Client;
@@ -154,14 +154,14 @@ impl Console {
 /// Shows a failed call in `top`. Other texts than the store's may quote the request, including a password.
 fn record_failure(ctx: &Context, error: &Error) {
     let text = match error {
-        Error::Replica(quorate_replica::Error::Store(error)) => error.to_string(),
+        Error::Replica(quorate_member::Error::Store(error)) => error.to_string(),
         _ => "the call was refused or failed".to_owned(),
     };
     ctx.handles()
         .record_failure(&ctx.caller, &format_args!("admin API: {text}"), || None);
 }
 
-fn internal(panic: &tokio::task::JoinError) -> quorate_replica::Error {
+fn internal(panic: &tokio::task::JoinError) -> quorate_member::Error {
     tracing::error!(%panic, "an admin call failed");
-    quorate_replica::Error::Internal("the call failed unexpectedly; see the server's log".into())
+    quorate_member::Error::Internal("the call failed unexpectedly; see the server's log".into())
 }

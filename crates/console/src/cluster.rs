@@ -15,7 +15,7 @@ use quorate_admin::cluster::{
 use quorate_admin::{Done, Id, Millis};
 use quorate_backup::archive::Backup;
 use quorate_base::NodeId;
-use quorate_replica::{MemberInfo, Root, Unanswered, now_millis};
+use quorate_member::{MemberInfo, Root, Unanswered, now_millis};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::{Question, display_name};
@@ -89,7 +89,7 @@ pub(crate) async fn transfer(ctx: &Context, request: TransferRequest) -> Result<
             "{name} is a learner, and only a voter can lead"
         )));
     }
-    let no_leader = quorate_replica::Error::NotExecuted(quorate::Reason::NoLeader);
+    let no_leader = quorate_member::Error::NotExecuted(quorate::Reason::NoLeader);
     let leader = handles.leader().ok_or(no_leader)?;
     match ctx.console.ask(&root, leader, TransferQuestion { to }).await {
         Err(Error::Unanswered(Unanswered::Unsupported)) => Err(Error::Failed(

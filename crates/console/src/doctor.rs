@@ -33,7 +33,7 @@ use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
 use quorate_admin::upgrade::{Upgrade, UpgradeRequest};
 use quorate_admin::wire::Failure;
 use quorate_admin::witness::{Witness, WitnessRequest};
-use quorate_replica::{Caller, Reporter};
+use quorate_member::{Caller, Reporter};
 
 use crate::cluster::health::{alarms, names, reports};
 use crate::{Console, Context, Error};

@@ -1,12 +1,12 @@
 //! Why a call failed.
 
 use quorate_admin::wire::Failure;
-use quorate_replica::{Code, Unanswered};
+use quorate_member::{Code, Unanswered};
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
-    Replica(#[from] quorate_replica::Error),
+    Replica(#[from] quorate_member::Error),
     #[error("there is no admin call named {0:?}")]
     UnknownCall(String),
     #[error("invalid request: {0}")]

@@ -2,8 +2,8 @@
 
 use quorate_admin::Millis;
 use quorate_admin::cluster::{DetailedEvents, DetailedEventsRequest};
-use quorate_replica::Root;
-use quorate_replica::events::{Record, merge_detailed};
+use quorate_member::Root;
+use quorate_member::events::{Record, merge_detailed};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use quorate_replica::{Cluster, Common, Diagnostics, Replica};
+use quorate_member::{Cluster, Common, Diagnostics, Replica};
 
 pub(crate) struct Handles {
     pub diagnostics: Arc<Diagnostics>,

@@ -6,7 +6,7 @@ use quorate_admin::history::{
     Check, CheckRequest, Deletion, DetailedHistory, DetailedHistoryRequest, DetailedPreview,
     DetailedPreviewRequest, Keys, KeysRequest, RevertRequest, Reverted,
 };
-use quorate_replica::Root;
+use quorate_member::Root;
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;

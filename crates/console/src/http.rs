@@ -10,8 +10,8 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, StreamExt};
 use quorate_admin::wire::{Failure, Frame, HTTP_PREFIX};
-use quorate_replica::Caller;
-use quorate_replica::budget::Link;
+use quorate_member::Caller;
+use quorate_member::budget::Link;
 use tonic::Code;
 
 pub use crate::calls::{Frames, kind};

@@ -40,7 +40,7 @@ pub(crate) async fn decode(
         get(ctx, GetRequest { key, revision }).await?
     };
     let memory = ctx.handles().budget().reserve_result(MEMORY_BYTES).await;
-    let _memory = memory.map_err(quorate_replica::Error::from)?;
+    let _memory = memory.map_err(quorate_member::Error::from)?;
     let text = ctx.handles().convert(move || describe(&got.found?.value)).await?;
     Ok(Decoded { text })
 }

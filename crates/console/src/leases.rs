@@ -7,8 +7,8 @@ use quorate_admin::Blob;
 use quorate_admin::Id;
 use quorate_admin::activity::{Contender, Leases, LeasesRequest, Lock, Locks, LocksRequest, Owner};
 use quorate_kv::keyspace::Keyspace;
-use quorate_replica::Root;
-use quorate_replica::activity::LeaseOwner;
+use quorate_member::Root;
+use quorate_member::activity::LeaseOwner;
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;

@@ -43,7 +43,7 @@ mod witness;
 
 use std::sync::Arc;
 
-use quorate_replica::{Caller, Replica, Reporter, Root};
+use quorate_member::{Caller, Replica, Reporter, Root};
 
 #[doc(hidden)]
 pub use doctor::{Advice, Examination, Step};

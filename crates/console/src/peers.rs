@@ -10,7 +10,7 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_admin::Missing;
 use quorate_base::NodeId;
 use quorate_env::JoinSet;
-use quorate_replica::{MemberInfo, Root};
+use quorate_member::{MemberInfo, Root};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 

@@ -10,7 +10,7 @@ use quorate_admin::repair::{
 };
 use quorate_admin::{Id, Missing};
 use quorate_base::NodeId;
-use quorate_replica::{Root, Unanswered};
+use quorate_member::{Root, Unanswered};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::{Question, display_name};

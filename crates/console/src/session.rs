@@ -44,7 +44,7 @@ pub(crate) async fn users(ctx: &Context, _: UsersRequest) -> Result<Users, Error
 pub(crate) async fn name(ctx: &Context, _: NameRequest) -> Result<Name, Error> {
     let identity = ctx.handles().cluster.identify(&ctx.caller).await?;
     if identity.auth_enabled && identity.user.is_none() {
-        return Err(quorate_replica::Error::from(quorate_kv::AuthError::UserEmpty).into());
+        return Err(quorate_member::Error::from(quorate_kv::AuthError::UserEmpty).into());
     }
     let token = ctx
         .console

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use axum::body::{Body, HttpBody as _};
 use http_body_util::BodyExt;
-use quorate_replica::budget::{Link, UNACCOUNTED_BYTES, Upload};
-pub use quorate_replica::budget::{Payload, Received};
+use quorate_member::budget::{Link, UNACCOUNTED_BYTES, Upload};
+pub use quorate_member::budget::{Payload, Received};
 
 use crate::{Console, Error};
 
@@ -27,9 +27,9 @@ impl Console {
             let length = declared.map(|length| length as usize).or(announced(received));
             let length = length.unwrap_or(limit.min(budget.max_request() / Upload::COPIES));
             if length > limit || received.len() > length {
-                return Err(quorate_replica::Error::NotExecuted(quorate::Reason::TooLarge).into());
+                return Err(quorate_member::Error::NotExecuted(quorate::Reason::TooLarge).into());
             }
-            upload.admit(length).await.map_err(quorate_replica::Error::from)?;
+            upload.admit(length).await.map_err(quorate_member::Error::from)?;
         }
         Ok(upload.finish())
     }

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_admin::upgrade::{FinalizeRequest, Upgrade, UpgradeRequest, UpgradeState};
 use quorate_base::NodeId;
-use quorate_replica::{Root, Unanswered};
+use quorate_member::{Root, Unanswered};
 use serde::{Deserialize, Serialize};
 
 use crate::doctor::duration;

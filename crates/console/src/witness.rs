@@ -13,7 +13,7 @@ use quorate_admin::doctor::Severity::{self, Critical, Info, Warning};
 use quorate_admin::witness::{AddWitnessRequest, RemoveWitnessRequest, Witness, WitnessRequest, WitnessView};
 use quorate_backup::witness::Location;
 use quorate_base::NodeId;
-use quorate_replica::Root;
+use quorate_member::Root;
 use serde::{Deserialize, Serialize};
 
 use crate::doctor::{Advice, Step, on};

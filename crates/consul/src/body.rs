@@ -5,8 +5,8 @@ use std::sync::Arc;
 use axum::body::{Body, HttpBody as _};
 use bytes::Bytes;
 use http_body_util::BodyExt;
-use quorate_replica::Consul;
-use quorate_replica::budget::{Holds, Link, Received, Upload};
+use quorate_member::Consul;
+use quorate_member::budget::{Holds, Link, Received, Upload};
 
 use crate::error::{Error, bad_request};
 

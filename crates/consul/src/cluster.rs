@@ -5,7 +5,7 @@ use std::time::Duration;
 use axum::response::Response;
 use quorate_kv::consul::SessionId;
 use quorate_kv::consul::catalog::{Host, Query, Record};
-use quorate_replica::{MemberInfo, QueryOptions};
+use quorate_member::{MemberInfo, QueryOptions};
 use serde_json::json;
 use tokio::time::Instant;
 

@@ -5,8 +5,8 @@ use axum::response::{IntoResponse, Response};
 use quorate::Reason;
 use quorate_kv::AuthError;
 use quorate_kv::consul::catalog::Rejection;
-use quorate_replica::budget::MemoryError;
-use quorate_replica::{Code, Error as ReplicaError, LoginError};
+use quorate_member::budget::MemoryError;
+use quorate_member::{Code, Error as ReplicaError, LoginError};
 
 use crate::response;
 

@@ -4,7 +4,7 @@
 use std::net::SocketAddr;
 
 use axum::response::{IntoResponse, Response};
-use quorate_replica::{Caller, Consul};
+use quorate_member::{Caller, Consul};
 
 use crate::error::Error;
 use crate::request::Request;

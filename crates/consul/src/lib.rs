@@ -37,8 +37,8 @@ use axum::body::Body;
 use axum::http;
 use axum::response::Response;
 use futures_util::future::BoxFuture;
-use quorate_replica::budget::Link;
-use quorate_replica::{Consul, Replica};
+use quorate_member::budget::Link;
+use quorate_member::{Consul, Replica};
 
 pub use dns::{Domain, InvalidDomain, Transport as DnsTransport};
 pub use probe::{InvalidNetwork, NetworkProber, Networks};

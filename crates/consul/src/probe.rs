@@ -13,7 +13,7 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate::net::{Resolver, connect_to_any};
 use quorate_kv::consul::catalog::{Probe, Status, truncated};
-use quorate_replica::{Prober, Verdict};
+use quorate_member::{Prober, Verdict};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::Semaphore;

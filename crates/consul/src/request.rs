@@ -10,8 +10,8 @@ use axum::body::Body;
 use axum::http::{self, HeaderMap, Method, header};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
-use quorate_replica::budget::Link;
-use quorate_replica::{Caller, Consul, QueryOptions};
+use quorate_member::budget::Link;
+use quorate_member::{Caller, Consul, QueryOptions};
 
 use crate::body::Content;
 use crate::error::{Error, bad_request, invalid};

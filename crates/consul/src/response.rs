@@ -7,8 +7,8 @@ use axum::body::Body;
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::Response;
 use futures_util::stream;
-use quorate_replica::Charged;
-use quorate_replica::budget::{Payload, UNACCOUNTED_BYTES};
+use quorate_member::Charged;
+use quorate_member::budget::{Payload, UNACCOUNTED_BYTES};
 use serde::Serialize;
 
 use crate::error::Error;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_kv::consul::{Behavior, Items, Query, Session, SessionId};
-use quorate_replica::QueryOptions;
+use quorate_member::QueryOptions;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 

@@ -8,7 +8,7 @@ use base64::Engine;
 use base64::engine::{GeneralPurpose, general_purpose};
 use bytes::Bytes;
 use quorate_kv::consul::{Failure, Op, Verb};
-use quorate_replica::Charged;
+use quorate_member::Charged;
 use serde::Serialize;
 use serde::de::{Deserialize, Deserializer, IgnoredAny, SeqAccess, Visitor};
 

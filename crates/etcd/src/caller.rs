@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use quorate_replica::Caller;
-use quorate_replica::budget::Link;
+use quorate_member::Caller;
+use quorate_member::budget::Link;
 use tonic::Request;
 use tonic::codegen::http::HeaderMap;
 

@@ -1,6 +1,6 @@
 //! Errors as gRPC statuses, with etcd's codes and texts.
 
-use quorate_replica::Error;
+use quorate_member::Error;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
 

@@ -24,12 +24,12 @@ use std::time::{Duration, Instant};
 
 use axum::body::Body as AxumBody;
 use futures_util::future::{Either, FutureExt};
+use quorate_member::Caller;
+use quorate_member::budget::{Budget, Holds, Link};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::health_server::HealthServer;
 use quorate_proto::v3electionpb::election_server::ElectionServer;
 use quorate_proto::v3lockpb::lock_server::LockServer;
-use quorate_replica::Caller;
-use quorate_replica::budget::{Budget, Holds, Link};
 use tokio_stream::Stream;
 use tonic::Status;
 use tonic::body::Body;

@@ -3,7 +3,7 @@
 use std::ops::Deref;
 use std::sync::Arc;
 
-use quorate_replica::{Cluster, Common, Etcd, Replica, StatusReader};
+use quorate_member::{Cluster, Common, Etcd, Replica, StatusReader};
 
 pub(crate) struct Handles {
     pub etcd: Arc<Etcd>,

@@ -28,7 +28,7 @@ use axum::Router;
 use axum::body::Body;
 use axum::http::Request;
 use quorate::MetricsText;
-use quorate_replica::Replica;
+use quorate_member::Replica;
 use tonic::service::Routes;
 
 use crate::calls::Calls;

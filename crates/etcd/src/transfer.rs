@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use http_body::{Body, Frame, SizeHint};
-use quorate_replica::budget::{Claim, Holds, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
+use quorate_member::budget::{Claim, Holds, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
 use tokio::time::Sleep;
 use tonic::Status;
 use tonic::codegen::http::HeaderMap;

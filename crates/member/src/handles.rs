@@ -82,11 +82,11 @@ impl Handles {
 #[doc(hidden)]
 impl Handles {
     /// The keyspaces' gate. Unlike the cluster's, it refuses the data of a disputed store.
-    pub fn gate(&self) -> &Gate {
+    pub(crate) fn gate(&self) -> &Gate {
         &self.etcd.gate
     }
 
-    pub fn records(&self) -> &Records {
+    pub(crate) fn records(&self) -> &Records {
         &self.records
     }
 

@@ -1,34 +1,52 @@
-//! The layers of one member of the replicated key-value store. Each front end gets a *handle* that offers only its
-//! own operations. Methods that take a [`Caller`] apply admission, authorization, validation and the quota
-//! themselves, so a front end only decodes a request, calls one of them and encodes the result.
+//! The replicated key-value store as a Rust API. A [`Replica`] is one member of a cluster. It has a handle
+//! for each front end, whose methods take a [`Caller`] and apply admission, authorization, validation and the quota
+//! themselves. Nothing here knows gRPC or HTTP.
+//!
+//! ```no_run
+//! use quorate_kv::PutRequest;
+//! use quorate_member::{Caller, Options, Replica};
+//!
+//! # async fn example(node: quorate::Config) -> Result<(), Box<dyn std::error::Error>> {
+//! let (replica, running) = Replica::start(node, Options::default()).await?;
+//! let put = PutRequest {
+//!     key: "greeting".into(),
+//!     value: "hello".into(),
+//!     ..PutRequest::default()
+//! };
+//! let written = replica.etcd().put(&Caller::default(), put).await?;
+//! println!("written at revision {}", written.revision);
+//! replica.node().shutdown().await;
+//! running.join().await?;
+//! # Ok(())
+//! # }
+//! ```
 //!
 //! A handle holds only the layers below it:
 //!
 //! | Layer | Handle | Job |
 //! | --- | --- | --- |
-//! | `start`, `observers`, `peer_service`, [`recover`] | [`Handles`] | Assemble a member, and connect its layers |
+//! | `replica`, `start`, `observers`, `peer_service`, [`recover`] | [`Replica`] | Assemble a member, and connect its layers |
+//! | `diagnostics` | [`Diagnostics`] | What an operator asks: usage, [`activity`], [`history`], locks and reverts |
 //! | `keyspaces` | [`Etcd`], [`ZooKeeper`], [`Consul`] | The requests of clients |
 //! | `cluster` | [`Cluster`], [`Unchecked`] | Members, users, upgrades, disk space, compaction and repairs |
 //! | `records` | [`Common`] | Activity, [`events`] and the journal of revisions |
 //! | `gate` | [`Common`] | Lifecycle, authentication, admission, the memory [`budget`] and the [`audit`] log; gives a request its permit |
 //! | `store` | | Proposals, reads, leases and the state [`machine`] |
 //!
-//! Programs use this crate through `quorate-replica`. The store's rules are in `quorate-kv`; Raft's are in
-//! `quorate-raft` and `quorate-node`.
+//! The store's rules are in `quorate-kv`; Raft's are in `quorate-raft` and `quorate-node`.
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
 mod clock;
 mod cluster;
 mod common;
+mod diagnostics;
 mod error;
 #[doc(hidden)]
 pub mod files;
 mod gate;
 mod handles;
 pub mod ids;
-#[doc(hidden)]
-pub mod internals;
 mod keyspaces;
 mod limits;
 mod memory_limit;
@@ -37,10 +55,13 @@ mod options;
 mod peer_service;
 mod records;
 pub mod recover;
+mod replica;
 mod start;
 mod store;
 pub mod supervise;
 mod urls;
+
+use handles::Handles;
 
 pub use clock::now_millis;
 pub use cluster::Cluster;
@@ -56,6 +77,7 @@ pub use cluster::scrub::ScrubError;
 pub use cluster::unchecked::Unchecked;
 pub use cluster::users::AuthStatus;
 pub use common::{Common, Reply};
+pub use diagnostics::{Diagnostics, MemberStatus, Reporter, StatusReader, Vitals, activity, history, revert};
 pub use error::{Code, Error, LoginError, MembershipError, UnpageableRange};
 pub use gate::audit;
 pub use gate::auth::jwt::{Jwt, JwtError, JwtOptions};
@@ -65,7 +87,6 @@ pub use gate::budget;
 pub use gate::caller::{Caller, Credentials, Root};
 pub use gate::lifecycle::Lifecycle;
 pub use gate::views::{Latest, PinnedView};
-pub use handles::Handles;
 pub use keyspaces::consul::Consul;
 pub use keyspaces::consul::checks::{CheckSummary, Prober, Verdict};
 pub use keyspaces::consul::{Charged, QueryOptions};
@@ -82,6 +103,7 @@ pub use records::activity::MAX_ROWS;
 pub use records::events;
 pub use records::journal::cause::{MASS_DELETE, author, deletion_by};
 pub use records::lease_owners::LeaseOwner;
+pub use replica::Replica;
 pub use start::Running;
 pub use store::leases::Remaining;
 pub use store::machine;

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use quorate_replica::audit::AuditLog;
+use quorate_member::audit::AuditLog;
 
 use crate::rotation::was_rotated;
 

@@ -10,12 +10,12 @@ use std::time::Duration;
 use quorate_backup::NodeConfigSource;
 use quorate_backup::archive::BackupOptions;
 use quorate_base::NodeId;
-use quorate_replica::{AuthOptions, ConsistencyChecks, Retention};
+use quorate_member::{AuthOptions, ConsistencyChecks, Retention};
 
 use crate::{ConsulOptions, ConsulPort, ZooKeeperOptions, ZooKeeperPort};
 
 pub use quorate_etcd::{API_VERSION, CLUSTER_VERSION};
-pub use quorate_replica::{Member, peer_address, peer_url};
+pub use quorate_member::{Member, peer_address, peer_url};
 
 /// Where clients or members connect.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,11 +164,11 @@ pub struct ServerConfig {
 #[non_exhaustive]
 pub struct ServerOptions {
     /// How much memory the server may use. `None`: derived from the control group's limit or the machine.
-    pub memory_limit: Option<quorate_replica::MemoryLimit>,
+    pub memory_limit: Option<quorate_member::MemoryLimit>,
     /// How long a client may take for one piece of a request or response while others need its memory.
     pub stall_timeout: Duration,
     /// How the server looks for damage and repairs it.
-    pub repair: quorate_replica::RepairOptions,
+    pub repair: quorate_member::RepairOptions,
     /// Whether the web console is served under `/ui/`. The admin API is served in any case.
     pub console: bool,
     /// Where to listen for ZooKeeper clients. Without a port, their front end is not started.
@@ -194,7 +194,7 @@ pub struct ServerOptions {
     /// How this member authenticates to the witness.
     pub witness_credentials: quorate_backup::witness::Credentials,
     /// The queue of an [`AuditWriter`](crate::AuditWriter). `None`: there is no audit log.
-    pub audit_log: Option<Arc<quorate_replica::audit::AuditLog>>,
+    pub audit_log: Option<Arc<quorate_member::audit::AuditLog>>,
     /// The number of lines that the program's own log has dropped, for the metrics.
     pub dropped_log_lines: Arc<std::sync::atomic::AtomicU64>,
     /// Lowers the sizes of all caches, buffers and thresholds, for tests.
@@ -211,7 +211,7 @@ impl std::panic::RefUnwindSafe for ServerOptions {}
 
 impl Default for ServerOptions {
     fn default() -> ServerOptions {
-        let replica = quorate_replica::Options::default();
+        let replica = quorate_member::Options::default();
         ServerOptions {
             memory_limit: replica.memory_limit,
             stall_timeout: replica.stall_timeout,
@@ -326,8 +326,8 @@ impl ServerConfig {
     }
 
     /// The replica's part of this, without what is known only at startup.
-    pub(crate) fn replica_options(&self) -> quorate_replica::Options {
-        let mut options = quorate_replica::Options::default();
+    pub(crate) fn replica_options(&self) -> quorate_member::Options {
+        let mut options = quorate_member::Options::default();
         options.client_urls = self.advertise_clients.clone();
         options.auth = self.auth.clone();
         options.auto_compaction = self.auto_compaction;

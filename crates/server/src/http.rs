@@ -33,7 +33,7 @@ use axum::routing::{MethodRouter, any, get};
 use bytes::Bytes;
 use quorate_backup::archive::Backup;
 use quorate_etcd::Frontend;
-use quorate_replica::Replica;
+use quorate_member::Replica;
 use tokio::runtime::Handle as Runtime;
 
 use crate::config::{API_VERSION, CLUSTER_VERSION, ServerConfig, ServerOptions, Serves};

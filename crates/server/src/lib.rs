@@ -1,4 +1,4 @@
-//! Assembles a server process: a replica (`quorate-replica`), its front ends (`quorate-etcd`, `quorate-zookeeper`,
+//! Assembles a server process: a replica (`quorate-member`), its front ends (`quorate-etcd`, `quorate-zookeeper`,
 //! `quorate-consul`) and its backup (`quorate-backup`), with the listeners, TLS, health checks and metrics around them.
 //!
 //! | Modules | Job |
@@ -42,7 +42,7 @@ pub use migrating::MigrationStatus;
 pub use open_files::raise_descriptor_limit;
 pub use quorate_backup as backup;
 pub use quorate_consul::Options as ConsulOptions;
-pub use quorate_replica::{
+pub use quorate_member::{
     AuthOptions, ConsistencyChecks, Jwt, JwtError, JwtOptions, KvMachine, MemoryLimit, Retention, ids,
     machine, recover,
 };

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use quorate_replica::{Error, Replica};
+use quorate_member::{Error, Replica};
 use rustix::fs::OFlags;
 use serde_json::{Value, json};
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 use quorate::rejoin::{Exit, Rejoin, Service};
 use quorate::{Config, Fatal, Handle, Joined, StartError, TcpTransport, Transport};
 use quorate_backup::{NodeConfigSource, member_policy};
-use quorate_replica::KvMachine;
+use quorate_member::KvMachine;
 
 use crate::{Member, ServeError, Server, ServerConfig, ServerOptions, Waiting, listen, peer_url, start_with};
 

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use quorate::WitnessRequest;
 use quorate_backup::witness::{Location, Stores};
 use quorate_kv::RangeRequest;
-use quorate_replica::Replica;
+use quorate_member::Replica;
 use tokio::sync::watch;
 
 use crate::ServerOptions;

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use quorate_replica::Replica;
+use quorate_member::Replica;
 use quorate_zookeeper::{Frontend, Member, Peer};
 
 use crate::ServerOptions;

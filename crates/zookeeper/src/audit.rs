@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use quorate_replica::audit::{Outcome, Protocol};
-use quorate_replica::{Caller, ZooKeeper};
+use quorate_member::audit::{Outcome, Protocol};
+use quorate_member::{Caller, ZooKeeper};
 use quorate_zookeeper_proto::{Ending, Summary};
 
 fn caller(address: Option<IpAddr>) -> Caller {

@@ -11,8 +11,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::{Buf, Bytes, BytesMut};
 use futures_util::future::BoxFuture;
-use quorate_replica::ZooKeeper;
-use quorate_replica::budget::{Holds, Link, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
+use quorate_member::ZooKeeper;
+use quorate_member::budget::{Holds, Link, MemoryError, Reservation, Transfer, UNACCOUNTED_BYTES};
 use quorate_zookeeper_proto::MAX_FRAME_BYTES;
 use tokio::io::ReadBuf;
 

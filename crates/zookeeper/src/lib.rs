@@ -25,7 +25,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate_replica::{Replica, ZooKeeper};
+use quorate_member::{Replica, ZooKeeper};
 use quorate_zookeeper_proto::{Audit, Config};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::SeqCst};
 
 use quorate_kv::zookeeper::{Change, ChangeKind, Effect};
-use quorate_replica::Error;
+use quorate_member::Error;
 use tokio::sync::Mutex;
 
 use crate::Frontend;

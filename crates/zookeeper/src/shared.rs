@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use quorate::NodeId;
 use quorate_kv::zookeeper::{ChangeKind, Effect};
-use quorate_replica::TreeObserver;
+use quorate_member::TreeObserver;
 use quorate_zookeeper_proto::{CloseReason, Config, ConnectionId, Required, Sessions, Summary};
 use tokio::sync::Notify;
 
@@ -41,7 +41,7 @@ pub(crate) struct Shared {
     pub resources: TotalsCache<Resources>,
     /// Held while the word `dump` is answered.
     pub dumping: tokio::sync::Mutex<()>,
-    /// The last result of [`Replica::synced_peers`](quorate_replica::Replica::synced_peers), and when it came.
+    /// The last result of [`Replica::synced_peers`](quorate_member::Replica::synced_peers), and when it came.
     pub synced: tokio::sync::Mutex<Option<(Instant, BTreeSet<NodeId>)>>,
     pub member: Member,
     pub max_timeout_ms: u32,

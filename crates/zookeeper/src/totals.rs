@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_kv::zookeeper::Totals;
-use quorate_replica::Error;
+use quorate_member::Error;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 

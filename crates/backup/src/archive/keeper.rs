@@ -9,8 +9,8 @@ use std::time::Duration;
 use futures_util::future::BoxFuture;
 use quorate::{LogReader, MetricsText, Status};
 use quorate_archive::{Error, Limits, Position, Writer, check_destination};
-use quorate_replica::supervise::supervise;
-use quorate_replica::{Archiver, Replica, Unchecked};
+use quorate_member::supervise::supervise;
+use quorate_member::{Archiver, Replica, Unchecked};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -60,7 +60,7 @@ impl Backup {
         self
     }
 
-    /// The value for `quorate_replica::Options::archiver`.
+    /// The value for `quorate_member::Options::archiver`.
     pub fn archiver(&self) -> Arc<dyn Archiver> {
         self.state.clone()
     }
@@ -330,9 +330,9 @@ impl Keeper {
             Ok(()) if is_encrypted => tracing::info!("marked the backup as encrypted"),
             Ok(()) => tracing::warn!("turned backup encryption off"),
             // Until the upgrade is finalized, each member has only its own record.
-            Err(quorate_replica::Error::UpgradeRequired) if is_encrypted => {}
+            Err(quorate_member::Error::UpgradeRequired) if is_encrypted => {}
             // A salvage can keep the store and lose the feature level.
-            Err(quorate_replica::Error::UpgradeRequired) => {
+            Err(quorate_member::Error::UpgradeRequired) => {
                 return Err(Error::io(
                     "encryption ends once the upgrade is finalized: see `quorate upgrade status`",
                 ));

@@ -10,7 +10,7 @@ use quorate_archive::{
     Applied, Entry, Error, Hash, LogRead, Member, Millis, Parent, Position, Reading, Report, state_hash,
 };
 use quorate_kv::{Kv, ReadView};
-use quorate_replica::Unchecked;
+use quorate_member::Unchecked;
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::sync::mpsc;
 
@@ -197,7 +197,7 @@ impl Member for Leader<'_> {
     async fn mark(&self, id: u64) -> Result<u64, Error> {
         match self.handle.mark_history(id).await {
             Ok(index) => Ok(index.0),
-            Err(quorate_replica::Error::UpgradeRequired) => Err(Error::io(
+            Err(quorate_member::Error::UpgradeRequired) => Err(Error::io(
                 "backups start once all members run a release that supports them",
             )),
             Err(error) => Err(Error::io(error)),

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use quorate::NodeId;
-use quorate_replica::Unchecked;
+use quorate_member::Unchecked;
 use tokio::time::timeout;
 
 use super::key_record::RECORDED;

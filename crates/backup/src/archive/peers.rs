@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use quorate::{Index, NodeId};
 use quorate_archive::{Entry, LogRead};
-use quorate_replica::{PeerLog, Unchecked};
+use quorate_member::{PeerLog, Unchecked};
 
 use super::member::PAUSE;
 

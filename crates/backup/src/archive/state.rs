@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime, UNIX_EPOCH};
 use bytes::Bytes;
 use quorate::{Index, LogRetention, MetricsText};
 use quorate_archive::{Journal, Millis, Parent, Position, Reading};
-use quorate_replica::Archiver;
+use quorate_member::Archiver;
 
 use super::key_record::KeyRecord;
 use super::objects::Place;

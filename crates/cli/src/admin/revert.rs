@@ -14,7 +14,7 @@ use quorate_admin::Blob;
 use quorate_admin::history::{
     DetailedPreview, DetailedPreviewRequest, KeysRequest, PreviewRequest, RevertRequest, Reverted,
 };
-use quorate_replica::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
+use quorate_member::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
 use quorate_server::backup::archive::Moment;
 
 use super::history::Source;
@@ -417,11 +417,11 @@ mod tests {
     fn a_target_is_a_revision_a_time_or_a_duration() {
         assert_eq!(target("17"), Ok(Moment::Revision(17)));
         assert_eq!(target("1970-01-01T00:00:02.345Z"), Ok(Moment::Time(2345)));
-        let earliest = quorate_replica::now_millis() - 90 * 60_000;
+        let earliest = quorate_member::now_millis() - 90 * 60_000;
         let Ok(Moment::Time(time)) = target("1h30m") else {
             panic!("a duration is a time")
         };
-        assert!((earliest..=quorate_replica::now_millis() - 90 * 60_000).contains(&time));
+        assert!((earliest..=quorate_member::now_millis() - 90 * 60_000).contains(&time));
         for text in ["0", "-3", "", "yesterday", "2026-12-24", "9999999999h"] {
             assert!(target(text).is_err(), "{text}");
         }

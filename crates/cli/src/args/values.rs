@@ -85,7 +85,7 @@ fn wall_clock<Zone: TimeZone>(text: &str, now: &DateTime<Zone>) -> Option<Millis
 
 /// A [`time`], or a duration before now such as `10m` or the console's `2 h 5 min ago`.
 pub fn time_or_age(text: &str) -> Option<Millis> {
-    time(text).or_else(|| Some(quorate_replica::now_millis().saturating_sub(age(text)?)))
+    time(text).or_else(|| Some(quorate_member::now_millis().saturating_sub(age(text)?)))
 }
 
 fn age(text: &str) -> Option<Millis> {

@@ -12,7 +12,7 @@ use rustix::fs::{Access, FlockOperation, access, flock};
 use rustix::io::Errno;
 
 use super::{DataDirError, guard};
-use quorate_replica::files::is_node_file;
+use quorate_member::files::is_node_file;
 
 use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, exists};
 use super::steps::Step;

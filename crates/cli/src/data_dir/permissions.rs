@@ -4,7 +4,7 @@ use std::path::Path;
 
 use quorate::{DirDisk, Disk};
 
-use quorate_replica::files::is_node_file;
+use quorate_member::files::is_node_file;
 
 /// Opening a file restricts it, but the server opens some of its files late or never. So this opens them all.
 /// Errors are left to the server, which reports those that matter.

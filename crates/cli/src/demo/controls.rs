@@ -9,7 +9,7 @@ use quorate_admin::cluster::{MemberReport, MemberRequest};
 use quorate_admin::repair::{Repairs, RepairsRequest};
 use quorate_admin::wire::Failure;
 use quorate_client::{Cluster, Error};
-use quorate_replica::now_millis;
+use quorate_member::now_millis;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::sync::{Mutex, mpsc, oneshot, watch};

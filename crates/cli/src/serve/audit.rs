@@ -4,7 +4,7 @@ use std::io;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
 use std::path::Path;
 
-use quorate_replica::audit::AuditLog;
+use quorate_member::audit::AuditLog;
 use quorate_server::AuditWriter;
 
 use crate::client::Failure;

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use quorate_replica::RepairOptions;
+use quorate_member::RepairOptions;
 use quorate_server::ConsistencyChecks;
 
 use super::{Result, wrong};

@@ -281,7 +281,7 @@ mod tests {
     #[test]
     fn the_copy_rate_is_a_size_of_at_least_a_mebibyte() {
         let rate = |args| settings(args).unwrap().repair.copy_rate;
-        assert_eq!(rate(&[]), quorate_replica::RepairOptions::default().copy_rate);
+        assert_eq!(rate(&[]), quorate_member::RepairOptions::default().copy_rate);
         assert_eq!(rate(&["--store-copy-rate=1GB"]), 1_000_000_000);
         for wrong in ["0", "256", "fast", "-1"] {
             assert!(refusal(&[&format!("--store-copy-rate={wrong}")]).contains("at least 1MiB"));

@@ -118,7 +118,7 @@ async fn a_backup_reaches_from_inside_its_first_snapshot_to_its_last_heartbeat()
             .to_rfc3339();
         format!("revert --prefix /app/ --to {time} --from {archive} --yes")
     };
-    let now = quorate_replica::now_millis().cast_signed();
+    let now = quorate_member::now_millis().cast_signed();
     let refusal = ["the backup does not reach", &format!("use --to {last}.")];
     ends(&run(&server, &to_time(now + 86_400_000)), 1, &refusal);
 

@@ -23,14 +23,8 @@ const LAYERS: &[&[&str]] = &[
     &["cluster"],
     KEYSPACES,
     &["handles", "keyspaces"],
-    &[
-        "internals",
-        "lib",
-        "observers",
-        "peer_service",
-        "recover",
-        "start",
-    ],
+    &["diagnostics"],
+    &["lib", "observers", "peer_service", "recover", "replica", "start"],
 ];
 
 /// These must not use each other.
@@ -41,10 +35,10 @@ const HOLDERS: &[&str] = &["options"];
 
 /// The modules of the keyspaces and diagnostics that need no permit: they report on the member itself, in any state.
 const WITHOUT_PERMIT: &[&str] = &[
-    "inspect",
-    "inspect::history",
-    "metrics",
-    "raft_state",
+    "diagnostics::inspect",
+    "diagnostics::inspect::history",
+    "diagnostics::metrics",
+    "diagnostics::raft_state",
     "keyspaces::lag",
 ];
 
@@ -153,8 +147,7 @@ fn each_kind_of_import_is_found() {
 #[test]
 fn requests_reach_the_store_only_with_a_permit() {
     let mut requests = modules("member");
-    requests.retain(|module, _| module.starts_with("keyspaces"));
-    requests.extend(modules("diagnostics"));
+    requests.retain(|module, _| module.starts_with("keyspaces") || module.starts_with("diagnostics"));
     for (module, code) in &requests {
         let bypasses = ["own_store", "propose_own", "read_unchecked", "node()"];
         let bypass = bypasses.into_iter().find(|it| names(code, it));

@@ -46,7 +46,7 @@ fn sans_io_crates_have_no_runtime_and_do_not_unwind() {
 #[test]
 fn members_do_not_bypass_the_environment() {
     assert_absent(
-        &["quorate", "member", "diagnostics", "replica"],
+        &["quorate", "member"],
         &["tokio::select", "RandomState", "rustix::fs"],
     );
 }

@@ -50,7 +50,7 @@ pub(super) fn audit(evidence: &Evidence, check: &mut Check) {
 
 #[cfg(test)]
 mod tests {
-    use quorate_replica::audit::AuditStatus;
+    use quorate_member::audit::AuditStatus;
 
     use super::super::tests::Scene;
     use super::*;

@@ -390,7 +390,7 @@ fn leader(scene: &mut Scene) -> &mut MemberReport {
     report(&mut scene.members, 1)
 }
 
-fn services(scene: &mut Scene) -> &mut quorate_replica::CheckSummary {
+fn services(scene: &mut Scene) -> &mut quorate_member::CheckSummary {
     let summary = scene.vitals.services.insert(Default::default());
     summary.checks = 10;
     summary

@@ -10,7 +10,7 @@ use quorate_admin::Id;
 use quorate_admin::cluster::{Cluster, Contact, Member};
 use quorate_admin::repair::RepairState;
 use quorate_base::NodeId;
-use quorate_replica::{Lifecycle, Root, Unanswered};
+use quorate_member::{Lifecycle, Root, Unanswered};
 use serde::{Deserialize, Serialize};
 
 use super::Evidence;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_admin::cluster::{Cluster, Contact, EventKind, Store};
 use quorate_admin::doctor::Severity::{Info, Unknown, Warning};
-use quorate_replica::{Root, now_millis};
+use quorate_member::{Root, now_millis};
 
 use super::{Check, Evidence, size, storage};
 use crate::Context;

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 
 use quorate_admin::activity::ClientMemory;
 use quorate_admin::repair::MemberRepairs;
-use quorate_replica::audit::{AuditLog, AuditStatus};
-use quorate_replica::events::Record;
-use quorate_replica::{CheckSummary, Lifecycle, Root, now_millis};
+use quorate_member::audit::{AuditLog, AuditStatus};
+use quorate_member::events::Record;
+use quorate_member::{CheckSummary, Lifecycle, Root, now_millis};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;

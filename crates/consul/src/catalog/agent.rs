@@ -9,7 +9,7 @@ use quorate_kv::consul::catalog::{
     Agent, Check, Command, Deregister, Host, Id, Listing, Record, Register, Rejection, Resolved, Status,
     truncated,
 };
-use quorate_replica::Code;
+use quorate_member::Code;
 
 use super::fields::Fields;
 use super::host::{self, agent, ambiguous};

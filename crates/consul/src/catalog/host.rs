@@ -4,7 +4,7 @@
 //! load balancer's, so a call about a whole host is refused if its instances suggest that.
 
 use quorate_kv::consul::catalog::{Agent, Check, Listing, NODE_MAINTENANCE, Query, Record};
-use quorate_replica::{Charged, QueryOptions};
+use quorate_member::{Charged, QueryOptions};
 
 use crate::cluster;
 use crate::error::Error;

@@ -3,7 +3,7 @@
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use quorate_replica::Error;
+use quorate_member::Error;
 use simple_dns::RCODE;
 
 use crate::Frontend;

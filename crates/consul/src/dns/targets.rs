@@ -7,7 +7,7 @@ use std::net::{Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 
 use quorate_kv::consul::catalog::{Instance, Status};
-use quorate_replica::{Consul, Error};
+use quorate_member::{Consul, Error};
 use tokio::sync::Mutex;
 
 const SHARDS: usize = 16;

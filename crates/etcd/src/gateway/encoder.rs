@@ -5,9 +5,9 @@ use std::io::Write;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use quorate_kv::{KeyValue, Operation, Part};
+use quorate_member::Encoder;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::json;
-use quorate_replica::Encoder;
 
 use crate::grpc::header_of;
 

@@ -1,9 +1,9 @@
 //! The Auth service: users, roles and logins.
 
 use quorate_kv::AuthChange;
+use quorate_member::{Caller, Error, Reply};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::quoratepb::auth_command::Change;
-use quorate_replica::{Caller, Error, Reply};
 use tonic::{Request, Response, Status};
 
 use super::Api;

@@ -1,8 +1,8 @@
 //! The Cluster service: listing and changing the members. As in etcd, its headers have no revision.
 
 use quorate::NodeId;
+use quorate_member::MemberInfo;
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::MemberInfo;
 use tonic::{Request, Response, Status};
 
 use super::Api;

@@ -8,9 +8,9 @@ mod queue;
 
 use bytes::Bytes;
 use queue::QueueKey;
+use quorate_member::Caller;
 use quorate_proto::etcdserverpb::lease_server::Lease;
 use quorate_proto::{etcdserverpb as pb, v3electionpb as election, v3lockpb as lock};
-use quorate_replica::Caller;
 use tonic::{Code, Request, Response, Status};
 
 use super::{Api, ResponseStream};

@@ -5,8 +5,8 @@ use std::collections::VecDeque;
 
 use prost::encoding::{WireType, bool, encode_key, encode_varint, encoded_len_varint, int64, message};
 use quorate_kv::{KeyValue, Operation, Part, convert};
+use quorate_member::Encoder;
 use quorate_proto::etcdserverpb::ResponseHeader;
-use quorate_replica::Encoder;
 
 use super::unary::PREFIX;
 

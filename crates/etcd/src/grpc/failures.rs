@@ -3,8 +3,8 @@
 use std::error::Error;
 
 use bytes::Bytes;
+use quorate_member::Caller;
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
-use quorate_replica::Caller;
 use tonic::{Code, Status};
 
 /// Finds the first key in the bytes of a request.

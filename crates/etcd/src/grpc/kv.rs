@@ -1,8 +1,8 @@
 //! The KV service.
 
 use quorate_kv::{RangeRequest, convert};
+use quorate_member::{Answer, Caller, Download, Page};
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::{Answer, Caller, Download, Page};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};

@@ -3,8 +3,8 @@
 mod keep_alive;
 pub(crate) mod time_to_live;
 
+use quorate_member::Reply;
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::Reply;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Api, ResponseStream};

@@ -2,9 +2,9 @@
 
 use quorate::{NodeId, Reason};
 use quorate_kv::{AlarmAction, AlarmKind, convert};
+use quorate_member::audit::{Outcome, Protocol};
+use quorate_member::{Error, Lifecycle, MemberStatus, alarm_name};
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::audit::{Outcome, Protocol};
-use quorate_replica::{Error, Lifecycle, MemberStatus, alarm_name};
 use tonic::{Request, Response, Status};
 
 use super::{Api, ResponseStream, downgrade};

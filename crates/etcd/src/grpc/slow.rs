@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use quorate_member::Caller;
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request};
-use quorate_replica::Caller;
 use tonic::Status;
 
 use super::Api;

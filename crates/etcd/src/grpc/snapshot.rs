@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use quorate_backup::migrate::STALE_SNAPSHOT_HEADER;
+use quorate_member::{Caller, Error, Lifecycle, SnapshotView};
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::{Caller, Error, Lifecycle, SnapshotView};
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;

@@ -11,7 +11,7 @@ use quorate_admin::wire::HTTP_PREFIX;
 use quorate_console::http::Client;
 use quorate_console::{Console, pages};
 use quorate_etcd::{GrpcResponse, Peer};
-use quorate_replica::Caller;
+use quorate_member::Caller;
 
 use super::{Context, Ctx, not_found, page};
 

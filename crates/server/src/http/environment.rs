@@ -9,7 +9,7 @@ use quorate_admin::cluster::Certificate;
 use quorate_backup::archive::Backup;
 use quorate_base::NodeId;
 use quorate_console::{Counts, Environment, OpenFiles};
-use quorate_replica::Retention;
+use quorate_member::Retention;
 use rustix::process::{Resource, getrlimit};
 
 use super::{Context, recent};

@@ -21,7 +21,7 @@ use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use hyper::body::{Body as _, Frame, SizeHint};
 use quorate::when_woken;
 use quorate_etcd::{GrpcResponse, Peer, Repeatable, is_grpc};
-use quorate_replica::budget::Link;
+use quorate_member::budget::Link;
 use tokio::sync::{Notify, watch};
 use tonic::Status;
 

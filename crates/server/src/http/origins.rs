@@ -5,7 +5,7 @@
 use axum::http::{HeaderMap, HeaderValue, Request, StatusCode, header};
 use axum::response::Response;
 use quorate_admin::wire::{Failure, HTTP_PREFIX};
-use quorate_replica::Code;
+use quorate_member::Code;
 
 use super::{TEXT, text};
 use crate::config::ServerConfig;

@@ -12,7 +12,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use quorate::Stream;
-use quorate_replica::MemberInfo;
+use quorate_member::MemberInfo;
 use serde_json::{Value, json};
 
 use super::{Context, JSON, TEXT, origins, text, version};

@@ -10,7 +10,7 @@ use axum::http::StatusCode;
 use axum::response::Response;
 use quorate::MetricsText;
 use quorate_kv::{AlarmKind, RangeRequest};
-use quorate_replica::{Lifecycle, Replica, alarm_name};
+use quorate_member::{Lifecycle, Replica, alarm_name};
 
 use super::{Ctx, TEXT, not_found, text};
 

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
 use quorate_console::Counts;
-use quorate_replica::Caller;
+use quorate_member::Caller;
 
 use super::Context;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use quorate_replica::Replica;
+use quorate_member::Replica;
 use rustix::process::{Resource, getrlimit};
 use serde_json::json;
 

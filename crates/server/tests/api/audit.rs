@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message;
+use quorate_member::audit::AuditLog;
 use quorate_proto::etcdserverpb::{self as pb, auth_client::AuthClient as Auth};
-use quorate_replica::audit::AuditLog;
 use quorate_server::{Address, ConsulPort, Port, ServerOptions, Serves};
 use serde_json::{Value, json};
 use tonic::codegen::Service;

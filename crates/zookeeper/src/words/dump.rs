@@ -4,7 +4,7 @@
 use quorate_kv::ListError;
 use quorate_kv::zookeeper::import::session_password;
 use quorate_kv::zookeeper::{Limit, Tree};
-use quorate_replica::Error;
+use quorate_member::Error;
 use ring::digest::{SHA256, digest};
 
 use crate::Frontend;

@@ -1,6 +1,6 @@
 //! The figures of `mntr` that take long to find.
 
-use quorate_replica::{Error, ZooKeeper};
+use quorate_member::{Error, ZooKeeper};
 
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Resources {

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use quorate::{Config, Executor, Member, NodeId};
-use quorate_replica::{Caller, MemoryLimit, Options, Replica};
+use quorate_member::{Caller, MemoryLimit, Options, Replica};
 
 use crate::work::{KEYS, put_request, range_request};
 

@@ -16,7 +16,7 @@ use quorate_fuzz::{Edit, Next};
 use quorate_testkit::TempDir;
 
 // What `log` imports from crates that would take long to build.
-extern crate self as quorate_replica;
+extern crate self as quorate_member;
 
 #[allow(dead_code)]
 struct Member {

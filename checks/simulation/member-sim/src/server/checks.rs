@@ -10,7 +10,7 @@ use quorate::files;
 use quorate::rejoin::REPLACED;
 use quorate_admin::repair::RepairKind;
 use quorate_base::disk::OUTVOTED;
-use quorate_replica::Caller;
+use quorate_member::Caller;
 use quorate_testkit::linearizability::{Call, Op, is_linearizable};
 use tokio::time::sleep;
 

@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use bytes::Bytes;
 use quorate_kv::{PutRequest, RangeRequest};
-use quorate_replica::Caller;
+use quorate_member::Caller;
 use quorate_testkit::linearizability::{Call, Op};
 
 use super::cluster::{Cluster, HOME, PATIENCE};

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_admin::repair::{MemberRepairs, RepairState};
-use quorate_replica::{Caller, Lifecycle, peer_url};
+use quorate_member::{Caller, Lifecycle, peer_url};
 use tokio::time::{Instant, sleep};
 
 use super::clients::{Ledger, Read};

@@ -9,7 +9,7 @@ use quorate::{NodeId, Remedy};
 use quorate_backup::archive::Backup;
 use quorate_console::endpoints::{self, View};
 use quorate_console::{Console, Environment, Examination};
-use quorate_replica::{Caller, Replica};
+use quorate_member::{Caller, Replica};
 
 use super::cluster::report;
 use super::machine::Machine;

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use quorate::{DirDisk, LogId, StateMachine};
 use quorate_kv::{Command, Kv, Options};
-use quorate_replica::files;
+use quorate_member::files;
 use tokio::time::sleep;
 
 use super::case::{Fault, Target};

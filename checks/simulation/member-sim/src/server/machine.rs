@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::rejoin::Advice;
-use quorate_replica::Replica;
+use quorate_member::Replica;
 use tokio::time::timeout;
 
 use super::serve::{DATA, Flags, Identity, Shared, serve};

@@ -10,7 +10,7 @@ use quorate::recover::Recovery;
 use quorate::rejoin::Cause;
 use quorate::{NodeId, WitnessProblem};
 use quorate_kv::AlarmAction;
-use quorate_replica::{Caller, Lifecycle, Replica, recover};
+use quorate_member::{Caller, Lifecycle, Replica, recover};
 use tokio::time::sleep;
 
 use super::clients::Read;
@@ -314,7 +314,7 @@ impl<'a> Cluster<'a> {
                 let cleared = cluster.alarm(&caller, AlarmAction::Deactivate, alarm.member, Some(alarm.kind));
                 cleared.await?;
             }
-            Ok::<_, quorate_replica::Error>(())
+            Ok::<_, quorate_member::Error>(())
         });
         disarmed
             .await

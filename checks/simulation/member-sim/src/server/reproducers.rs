@@ -4,8 +4,8 @@
 use std::path::Path;
 
 use quorate::recover::Recovery;
-use quorate_replica::recover::recover_with;
-use quorate_replica::{Caller, files};
+use quorate_member::recover::recover_with;
+use quorate_member::{Caller, files};
 use tokio::time::sleep;
 
 use super::clients::Read;

@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use quorate::recover::Recovery;
 use quorate::rejoin::REPLACED;
-use quorate_replica::recover::recover_with;
+use quorate_member::recover::recover_with;
 use tokio::time::sleep;
 
 use super::checks::stores_wrong_value;
@@ -239,7 +239,7 @@ fn a_difference_raises_the_alarm_even_if_the_quorum_is_lost_during_the_compariso
         // The comparison is repeated for a while, since the third voter could decide it.
         tokio::join!(cluster.compare(), async {
             let is_disputed =
-                |it: std::sync::Arc<quorate_replica::Replica>| it.node().repair_status().history.is_disputed;
+                |it: std::sync::Arc<quorate_member::Replica>| it.node().repair_status().history.is_disputed;
             while !diverged.replica().is_some_and(is_disputed) {
                 sleep(Duration::from_millis(10)).await;
             }

@@ -7,7 +7,7 @@ use quorate::rejoin::{Advisor, Exit, Rejoin, Service};
 use quorate::{Config, Fatal, Handle, Joined, Member, NodeId, StartError, Transport};
 use quorate_backup::member_policy;
 use quorate_base::Shrink;
-use quorate_replica::{KvMachine, MemoryLimit, Options, Replica, Running, ids, peer_url};
+use quorate_member::{KvMachine, MemoryLimit, Options, Replica, Running, ids, peer_url};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 

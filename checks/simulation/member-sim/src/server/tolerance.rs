@@ -4,7 +4,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate_admin::repair::RepairState;
-use quorate_replica::Lifecycle;
+use quorate_member::Lifecycle;
 use tokio::time::{Instant, sleep};
 
 use super::cluster::{Cluster, Machines, report};

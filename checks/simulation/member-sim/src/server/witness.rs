@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::LogId;
+use quorate_member::{ids, peer_url};
 use quorate_node::witness::{Stored, WITNESS_LEVEL};
-use quorate_replica::{ids, peer_url};
 use tokio::time::{Instant, sleep};
 
 use super::SETTLING;

@@ -41,7 +41,7 @@ impl Bundle {
             }
         };
         let mut bundle = json!({
-            "created": time(quorate_replica::now_millis()),
+            "created": time(quorate_member::now_millis()),
             "client_version": env!("CARGO_PKG_VERSION"),
             "diagnosis": diagnosis,
             "cluster": reports,

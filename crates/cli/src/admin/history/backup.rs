@@ -5,7 +5,7 @@
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_admin::history::{DetailedHistory, History, HistoryRequest};
-use quorate_replica::history::{Page, Query, author, deletion_by};
+use quorate_member::history::{Page, Query, author, deletion_by};
 use quorate_server::backup::archive::{Archive, Moment, Observer};
 
 use crate::backup::Opened;

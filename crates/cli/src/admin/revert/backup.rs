@@ -11,8 +11,8 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use quorate_admin::history::{Check, CheckRequest, DetailedPreview, KeysRequest, RevertRequest, Reverted};
 use quorate_admin::{Blob, Millis};
+use quorate_member::revert::{self, Backend, Content, Pair, Refusal};
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_replica::revert::{self, Backend, Content, Pair, Refusal};
 use quorate_server::backup::archive::{Archive, Observer};
 use tonic::Code;
 

@@ -98,7 +98,7 @@ pub fn seconds(seconds: Option<i64>) -> String {
 
 /// The time since a moment.
 pub fn since(time: Option<quorate_admin::Millis>) -> String {
-    seconds(time.map(|time| (quorate_replica::now_millis().saturating_sub(time) / 1000) as i64))
+    seconds(time.map(|time| (quorate_member::now_millis().saturating_sub(time) / 1000) as i64))
 }
 
 #[cfg(test)]

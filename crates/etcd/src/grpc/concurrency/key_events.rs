@@ -5,9 +5,9 @@ use bytes::Bytes;
 use prost::Message;
 use quorate_kv::convert;
 use quorate_kv::watch::Events;
+use quorate_member::Caller;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::Event;
-use quorate_replica::Caller;
 use tokio_stream::StreamExt;
 use tonic::Status;
 

@@ -3,10 +3,10 @@
 //! permissions.
 
 use bytes::{BufMut, Bytes, BytesMut};
+use quorate_member::Caller;
 use quorate_proto::etcdserverpb::kv_server::Kv;
 use quorate_proto::etcdserverpb::{self as pb, compare, range_request, request_op, response_op};
 use quorate_proto::mvccpb::KeyValue;
-use quorate_replica::Caller;
 use tonic::Status;
 
 use crate::caller::request_from;

@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 
+use quorate_member::Caller;
 use quorate_proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader};
-use quorate_replica::Caller;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tokio_stream::{Stream, StreamExt};

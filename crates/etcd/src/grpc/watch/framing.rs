@@ -9,8 +9,8 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate_kv::watch::{Format, WatchResponse};
 use quorate_kv::{AuthError, Event, convert};
+use quorate_member::WatchSink;
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::WatchSink;
 use tonic::Status;
 
 use crate::grpc::{Shared, header_at};

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate::{Audit, Damage, DamageKind, Index, Repair};
 use quorate_base::NodeId;
-use quorate_replica::{Jwt, JwtOptions};
+use quorate_member::{Jwt, JwtOptions};
 use quorate_server::{ConsulPort, Server};
 use tonic::transport::Channel;
 

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_replica::{Jwt, JwtOptions};
+use quorate_member::{Jwt, JwtOptions};
 use quorate_server::Server;
 use serde_json::{Value, json};
 use tonic::Code;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::{Index, NodeId};
+use quorate_member::{Jwt, JwtOptions};
 use quorate_proto::etcdserverpb as pb;
-use quorate_replica::{Jwt, JwtOptions};
 use quorate_server::{Address, ConsulPort, Member, Port, Server, ServerConfig, Serves};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, copy};
 use tokio::net::{TcpListener, TcpStream};

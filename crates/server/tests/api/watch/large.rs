@@ -218,7 +218,7 @@ async fn another_http_server_gets_a_line_of_up_to_256_kib_as_one_frame() {
     let scratch = Scratch::new();
     let members = [(NodeId(1), quorate::Member::new("one", "127.0.0.1:0"))].into();
     let node = quorate::Config::new(NodeId(1), 1, "one", members, scratch.0.join("data"));
-    let (replica, running) = quorate_replica::Replica::start(node, Default::default())
+    let (replica, running) = quorate_member::Replica::start(node, Default::default())
         .await
         .unwrap();
     let options = quorate_etcd::Options {

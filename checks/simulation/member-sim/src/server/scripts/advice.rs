@@ -5,7 +5,7 @@ use std::path::Path;
 use quorate::Remedy;
 use quorate::recover::Recovery;
 use quorate::rejoin::Cause;
-use quorate_replica::recover::recover_with;
+use quorate_member::recover::recover_with;
 use quorate_testkit::campaign::{first_seed, short_or_full};
 use tokio::time::sleep;
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate_kv::DeleteRangeRequest;
-use quorate_replica::Caller;
+use quorate_member::Caller;
 use tokio::time::sleep;
 
 use crate::Excuse;

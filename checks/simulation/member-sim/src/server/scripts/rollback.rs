@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate::recover::Recovery;
-use quorate_replica::recover::recover_with;
+use quorate_member::recover::recover_with;
 use tokio::time::sleep;
 
 use crate::server::cluster::{AWAY, HOME, VOTERS};

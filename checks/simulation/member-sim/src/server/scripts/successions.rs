@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use quorate::Remedy;
 use quorate::recover::Recovery;
+use quorate_member::recover::recover_with;
 use quorate_node::witness::Stored;
-use quorate_replica::recover::recover_with;
 use tokio::time::sleep;
 
 use crate::server::SETTLING;

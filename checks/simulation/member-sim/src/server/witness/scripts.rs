@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use quorate::{WitnessError, WitnessProblem, WitnessStatus};
 use quorate_kv::PutRequest;
+use quorate_member::Caller;
 use quorate_node::witness::{Stored, WITNESS_LEVEL};
-use quorate_replica::Caller;
 use tokio::time::{Instant, sleep};
 
 use crate::server::clients::Read;

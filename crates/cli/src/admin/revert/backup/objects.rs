@@ -8,7 +8,7 @@ use quorate_admin::Blob;
 use quorate_admin::keyspaces::{ObjectsRequest, RestoreRequest, RestoreResult, StoredObject};
 use quorate_kv::ReadView;
 use quorate_kv::keyspace::{Counters, Keyspace, Object, ObjectPage};
-use quorate_replica::revert::objects::{Backend, Batch, Side};
+use quorate_member::revert::objects::{Backend, Batch, Side};
 use quorate_server::backup::archive::{Archive, Moment, Observer};
 
 use super::Remote;
@@ -143,6 +143,6 @@ impl Backend for Remote<'_> {
     }
 
     fn progress(&self, names: u64) {
-        quorate_replica::revert::Backend::progress(self, "comparing", names);
+        quorate_member::revert::Backend::progress(self, "comparing", names);
     }
 }
