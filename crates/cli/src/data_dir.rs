@@ -43,7 +43,7 @@ pub enum DataDirError {
         path: PathBuf,
         source: io::Error,
     },
-    #[error("{}", crate::serve::wording().advise_on(.0).message)]
+    #[error("{}", crate::serve::wording().advise_on(&.0.fault()).message)]
     Node(#[from] StartError),
     #[error("the data directory {} is in use by another process", .0.display())]
     InUse(PathBuf),

@@ -8,6 +8,7 @@ mod cause;
 mod fork;
 mod remedy;
 mod running;
+mod wording;
 
 use quorate_base::{LogId, NodeId};
 
@@ -19,6 +20,7 @@ use crate::rejoin::{
 pub use cause::Cause;
 pub use remedy::Remedy;
 pub use running::{Running, successor_mark};
+pub use wording::{Advice, Fault, REPLACED, Wording, describe as describe_cause};
 
 /// An operator's request to recover a cluster from one member, which all members are given.
 #[derive(Clone, Debug, PartialEq, Eq)]

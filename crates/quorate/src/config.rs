@@ -1,5 +1,7 @@
 //! The configuration of a node. There are few options: where only one value is safe, there is none.
 
+pub(crate) mod tuning;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -7,12 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::NodeId;
+use quorate_net::Transport;
+use quorate_node::event::Nanos;
 use quorate_node::handshake::FEATURE_LEVEL;
 use quorate_raft::Priority;
 use tokio::runtime::Handle as Runtime;
 
-use crate::group::membership::Member;
-use crate::host::transport::Transport;
+use crate::membership::Member;
 
 /// The configuration of a node. [`Config::new`] makes one with defaults, and each field can be changed.
 #[derive(Clone, Debug)]
@@ -189,6 +192,11 @@ impl Config {
         }
         None
     }
+}
+
+/// A duration in the unit of the node's clock.
+pub(crate) fn nanos(duration: Duration) -> Nanos {
+    Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX)
 }
 
 /// Whether an address has a form that the transports of this crate know.

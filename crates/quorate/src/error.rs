@@ -3,133 +3,9 @@
 //! Callers need to know whether a command can still take effect. After [`ProposeError::NotDone`] it cannot.
 //! After [`ProposeError::Unknown`] this node does not know.
 
-use std::io;
-use std::path::PathBuf;
-
 use quorate_base::{Index, NodeId};
 pub use quorate_node::event::{ChangeError, ChangeRefusal, Reason};
 use thiserror::Error;
-
-/// Why a node did not start.
-#[derive(Debug, Error)]
-pub enum StartError {
-    /// A value of the configuration is invalid.
-    #[error("invalid configuration: {0}")]
-    Config(String),
-    /// A call of the operating system failed.
-    #[error("cannot {what}: {source}")]
-    Io {
-        /// The operation that failed.
-        what: String,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// Another process, or another node of this process, uses the data directory.
-    #[error("the data directory {} is in use by {holder}; only one process may use it", .dir.display())]
-    Locked {
-        /// The directory.
-        dir: PathBuf,
-        /// Who holds it, for example `process 4711`.
-        holder: String,
-    },
-    /// The data directory belongs to another cluster.
-    #[error(
-        "the data directory {} belongs to cluster {found:x} (member {name:?}), but this node was started for cluster \
-         {expected:x}: check the initial cluster and its token, or use another data directory", .dir.display()
-    )]
-    WrongCluster {
-        /// The directory.
-        dir: PathBuf,
-        /// The member's name there.
-        name: String,
-        /// The cluster it belongs to.
-        found: u64,
-        /// The cluster asked for.
-        expected: u64,
-    },
-    /// The data directory belongs to another member of the same cluster.
-    #[error(
-        "the data directory {} belongs to member {:x} ({found_name:?}) of this cluster, but this node was started as \
-         member {:x} ({expected_name:?}): start it under its own name and peer addresses, or use another data directory",
-        .dir.display(), .found.0, .expected.0
-    )]
-    WrongMember {
-        /// The directory.
-        dir: PathBuf,
-        /// The member it belongs to.
-        found: NodeId,
-        /// That member's name.
-        found_name: String,
-        /// The member asked for.
-        expected: NodeId,
-        /// The name asked for.
-        expected_name: String,
-    },
-    /// The data directory was founded with another token.
-    #[error(
-        "the data directory {} belongs to member {name:?} of a cluster with the token {found:?}, but this node was started with the token \
-         {expected:?}: check the token, or use another data directory", .dir.display()
-    )]
-    WrongToken {
-        /// The directory.
-        dir: PathBuf,
-        /// The member's name there.
-        name: String,
-        /// The token recorded.
-        found: String,
-        /// The token given.
-        expected: String,
-    },
-    /// A member of the cluster refused the data directory for good when it was last started.
-    #[error(
-        "this data directory was rejected by the cluster at its last start: {why} (Only if the other \
-         member's record was wrong, remove the file {})", .file.display()
-    )]
-    Refused {
-        /// The file that records the refusal.
-        file: PathBuf,
-        /// The reason.
-        why: String,
-    },
-    /// This node's records of its peers cannot be used.
-    #[error("in the data directory {}: {source}", .dir.display())]
-    Roster {
-        /// The directory.
-        dir: PathBuf,
-        /// What is wrong, and what to do.
-        source: quorate_node::known_peers::KnownPeersError,
-    },
-    /// The `identity` file exists, but it or the `boots` file beside it cannot be read.
-    #[error("{} is corrupt or was written by another program: {why}", .file.display())]
-    Identity {
-        /// The file.
-        file: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
-    /// The log could not be opened.
-    #[error("{}", crate::rejoin::Fault::of_log(.0).explain())]
-    Log(#[from] quorate_wal::OpenError),
-    /// The log and the state machine do not fit together, the log's content is not understood, or the
-    /// directory is not complete (see [`is_unfinished`](crate::is_unfinished)).
-    #[error("the log in {} cannot be used: {why}", .dir.display())]
-    Boot {
-        /// The directory.
-        dir: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
-    /// The state machine could not be opened.
-    #[error("the state machine cannot be opened: {0}")]
-    Machine(#[source] io::Error),
-}
-
-impl StartError {
-    pub(crate) fn io(what: impl Into<String>) -> impl FnOnce(io::Error) -> StartError {
-        let what = what.into();
-        move |source| StartError::Io { what, source }
-    }
-}
 
 /// Why a running node ended by itself. The process should exit with a code other than 0. Everything that was
 /// acknowledged is on disk.
@@ -203,6 +79,24 @@ pub enum CheckpointError {
     #[error("the state machine did not write a checkpoint: it is durable only up to entry {0}")]
     NotDurable(Index),
     /// The node has stopped.
+    #[error("the node has stopped")]
+    Stopped,
+}
+
+/// Why a [`LogReader`](crate::LogReader) returned no entries.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[non_exhaustive]
+pub enum LogReadError {
+    /// The entry was compacted, or replaced by a snapshot.
+    #[error("the entry is compacted: the log starts at entry {first}")]
+    Compacted {
+        /// The first entry in the log.
+        first: Index,
+    },
+    /// The range is empty, or the node has not applied its first entry.
+    #[error("the entry has not been applied yet")]
+    NotApplied,
+    /// The log is closed.
     #[error("the node has stopped")]
     Stopped,
 }

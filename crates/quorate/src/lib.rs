@@ -105,96 +105,90 @@
 
 #![cfg_attr(not(test), deny(clippy::disallowed_methods, clippy::disallowed_types))]
 
-pub mod backup;
-mod builder;
 mod checkpoint;
 mod config;
-mod corruption;
-mod data_dir;
 mod error;
-mod found;
 mod group;
 mod groups;
 mod host;
-mod join;
-mod machine_failure;
+mod lifecycle;
+mod membership;
 mod metrics;
-mod opened;
-pub mod pending;
 mod prometheus;
-pub mod recover;
-pub mod rejoin;
-mod repair;
-pub mod salvage;
-mod start;
+mod replay;
+mod status;
 #[cfg(test)]
 mod testing;
 #[cfg(feature = "serde")]
 pub mod typed;
-mod witness;
 
-pub use builder::Builder;
 pub use checkpoint::{Checkpointed, Frozen, State};
 pub use config::Config;
-#[doc(hidden)]
-pub use data_dir::files;
-pub use data_dir::foreign::foreign;
 pub use error::{
-    ChangeError, ChangeRefusal, CheckpointError, Fatal, PeerRequestError, ProposeError, ReadError, Reason,
-    StartError, TransferError,
+    ChangeError, ChangeRefusal, CheckpointError, Fatal, LogReadError, PeerRequestError, ProposeError,
+    ReadError, Reason, TransferError,
 };
-pub use found::{found, is_unfinished};
 pub use group::events::{
     ElectionCause, Event, EventKind, Events, StepDownCause, TransferReason, WitnessEvent,
 };
 pub use group::handle::Handle;
-pub use group::log_reader::{CommittedEntry, LogReadError, LogReader};
-pub use group::log_scrub::{LogDamage, LogRepairs, LogScrubError, LogScrubPosition, LogScrubStep};
-pub use group::membership::{Member, MemberChange, Membership};
+pub use group::log_reader::{CommittedEntry, LogReader};
+pub use group::log_scrub::{LogScrubError, LogScrubPosition, LogScrubStep};
 pub use group::raft_state::{Progress, RaftState, Replication};
 pub use group::session::{
     Answer, NotACommand, Session, SessionCommand, SessionError, SessionId, SessionTable, Sessions,
 };
-pub use group::status::{PeerStatus, Role, Space, Status};
 pub use group::subscription::{CommittedEntries, SubscriptionError};
 pub use group::upgrade::FinalizeError;
 pub use groups::Groups;
 pub use groups::diagnosis::{GroupCause, GroupDiagnosis, GroupRemedy};
 pub use groups::error::{CatalogError, GroupError};
-pub use groups::events::{GroupEvent, GroupEvents, GroupStats};
 pub use groups::recovery::RecoveredGroup;
 pub use groups::routing::Route;
-pub use host::disk::DirDisk;
+pub use host::census::{GroupEvent, GroupEvents, GroupStats};
 pub use host::executor::Executor;
-// For the server's other connections.
+pub use host::log_damage::{LogDamage, LogRepairs};
+pub use lifecycle::builder::Builder;
+pub use lifecycle::found::{found, is_unfinished};
+pub use lifecycle::{backup, pending, recover, rejoin, salvage};
+pub use membership::{Member, MemberChange, Membership};
+pub use quorate_dir::foreign::foreign;
 #[doc(hidden)]
-pub use host::net;
+pub use quorate_dir::names as files;
+pub use quorate_dir::{DirDisk, StartError};
+pub use status::{PeerStatus, Role, Space, Status};
+// For the server's other connections.
 pub use host::peer::requests::PeerRequest;
+#[doc(hidden)]
+pub use quorate_net as net;
 // For the server's own threads.
+pub use group::repair::{
+    Absence, Audit, CompareError, Repair, RepairObstacle, RepairPhase, RepairStatus, Verdict,
+};
+pub use group::witness::{WitnessError, WitnessProblem, WitnessRequest, WitnessStatus, WitnessStore};
 #[doc(hidden)]
 pub use host::priority::{at_low_priority, lower_thread_priority};
-#[cfg(feature = "tls")]
-pub use host::tls;
-pub use host::transport::{Accepted, Connecting, Stream, TcpTransport, Transport};
-pub use host::unix_socket::UnixSocket;
 #[doc(hidden)]
 pub use host::wakers::{wake_after_work, when_woken};
-pub use join::{JoinError, Joined, join, join_over};
+pub use lifecycle::join::{JoinError, Joined, join, join_over};
+pub use lifecycle::start::{
+    Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with,
+};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;
 pub use quorate_base::{
     Damage, DamageKind, Digest, Disk, DiskFile, GroupId, Index, Job, LogId, LogRetention, NodeId,
     SnapshotReader, StateMachine, Term,
 };
+#[cfg(feature = "tls")]
+pub use quorate_net::tls;
+pub use quorate_net::{Accepted, Connecting, Stream, TcpTransport, Transport, UnixSocket};
 pub use quorate_node::Upgrade;
 pub use quorate_node::groups::{ReplicaReport, ReplicaSet, ReplicaState};
 pub use quorate_node::history::{HistoryStatus, Relation};
 #[doc(inline)]
 pub use quorate_node::supervisor::Remedy;
 pub use quorate_raft::{Priority, Promote};
-pub use repair::{Absence, Audit, CompareError, Repair, RepairObstacle, RepairPhase, RepairStatus, Verdict};
-pub use start::{Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with};
-pub use witness::{WitnessError, WitnessProblem, WitnessRequest, WitnessStatus, WitnessStore};
 
 /// The code in the guides is compiled as tests, and run where possible.
 #[cfg(doctest)]

@@ -6,10 +6,10 @@ use std::fmt::{self, Display, Write as _};
 use quorate_base::NodeId;
 use quorate_raft::Promote;
 
-use crate::group::membership::Membership;
-use crate::group::status::{Role, Status};
-use crate::groups::events::GroupStats;
+use crate::host::census::GroupStats;
+use crate::membership::Membership;
 use crate::metrics::{Histogram, Metrics, PeerMetrics};
+use crate::status::{Role, Status};
 
 /// Metrics in Prometheus' text format; `to_string` gives the text.
 /// [`Handle::prometheus`](crate::Handle::prometheus) returns those of a node. A program can add its own:
@@ -301,8 +301,8 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
-    use crate::group::membership::Member;
-    use crate::group::status::PeerStatus;
+    use crate::membership::Member;
+    use crate::status::PeerStatus;
 
     #[test]
     fn every_series_is_described_once_before_its_samples() {

@@ -143,8 +143,9 @@ fn damaged(why: &str) -> io::Error {
 #[cfg(test)]
 mod tests {
 
+    use quorate_dir::DirDisk;
+
     use super::*;
-    use crate::host::disk::DirDisk;
     use crate::testing::TempDir;
 
     fn write(disk: &Arc<dyn Disk>, at: LogId, bytes: &[u8]) -> io::Result<()> {

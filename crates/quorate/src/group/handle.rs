@@ -2,7 +2,8 @@
 //! answers. The driver carries them out.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -22,17 +23,17 @@ use crate::group::events::{Events, Publisher};
 use crate::group::inbox::{Done, Inbox, Request};
 use crate::group::log_reader::{LogAccess, LogReader};
 use crate::group::mailbox::{Mailbox, OpenMailbox, Reply, deliver};
-use crate::group::membership::{MemberChange, Membership};
 use crate::group::raft_state::RaftState;
-use crate::group::status::{PeerStatus, Role, Status};
-use crate::groups::budget::{Reservation, Share};
+use crate::group::repair::RepairState;
+use crate::group::witness::WitnessState;
+use crate::host::budget::{Reservation, Share};
 use crate::host::peer::http::PeerHttp;
 use crate::host::peer::requests::{PeerRequest, PeerRequests};
 use crate::host::work::Reports;
+use crate::membership::{MemberChange, Membership};
 use crate::metrics::Metrics;
 use crate::prometheus::MetricsText;
-use crate::repair::RepairState;
-use crate::witness::WitnessState;
+use crate::status::{PeerStatus, Role, Status};
 
 /// The state that handles, driver, threads and connections share.
 pub(crate) struct Shared<S: StateMachine> {
@@ -52,7 +53,7 @@ pub(crate) struct Shared<S: StateMachine> {
     pub log: Arc<LogAccess>,
     pub repair: RepairState,
     /// Why the node has ended, if its error does not show that.
-    pub fault: std::sync::Mutex<Option<crate::rejoin::Fault>>,
+    pub fault: std::sync::Mutex<Option<quorate_node::supervisor::Fault>>,
     /// That cluster may be the successor of this one.
     pub met_other_cluster: tokio::sync::Notify,
     /// A [`Rejoin`](crate::rejoin::Rejoin) looks for that successor, so the node need not.

@@ -17,11 +17,11 @@ use tokio::time::Instant;
 use crate::error::{ChangeError, ChangeRefusal, CheckpointError, ProposeError, ReadError, Reason};
 use crate::group::driver::Slice;
 use crate::group::mailbox::Reply;
-use crate::group::membership::Membership;
 use crate::group::raft_state::RaftState;
+use crate::group::repair::{Audit, CompareError};
 use crate::host::flusher::Flushed;
 use crate::host::work::Report;
-use crate::repair::{Audit, CompareError};
+use crate::membership::Membership;
 
 /// With this many requests waiting for the driver, handles answer [`Reason::Busy`].
 const MAX_REQUESTS: usize = 1 << 16;

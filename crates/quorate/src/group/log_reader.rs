@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_base::{Index, LogId};
 use quorate_node::entry::{Content, Entry};
-use thiserror::Error;
 use tokio::sync::{Notify, watch};
 
+use crate::error::LogReadError;
 use crate::host::disk_thread::LogSource;
 
 /// A node that has shut down waits this long for its readers before it closes the log.
@@ -27,24 +27,6 @@ pub struct CommittedEntry {
     /// Identifies the proposal of the command, and includes a random number that the proposing process drew
     /// at its start. Unlike term and index, it differs between copies of a cluster. Zero without a command.
     pub proposal: [u64; 3],
-}
-
-/// Why a [`LogReader`] returned no entries.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
-pub enum LogReadError {
-    /// The entry was compacted, or replaced by a snapshot.
-    #[error("the entry is compacted: the log starts at entry {first}")]
-    Compacted {
-        /// The first entry in the log.
-        first: Index,
-    },
-    /// The range is empty, or the node has not applied its first entry.
-    #[error("the entry has not been applied yet")]
-    NotApplied,
-    /// The log is closed.
-    #[error("the node has stopped")]
-    Stopped,
 }
 
 /// What the driver shares with the readers.

@@ -10,7 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use crate::error::{ProposeError, ReadError, Reason};
 use crate::group::handle::Shared;
 use crate::group::inbox::Request;
-use crate::groups::budget::Reservation;
+use crate::host::budget::Reservation;
 
 /// The result of a proposal.
 pub(crate) type Outcome<S> = Result<<S as StateMachine>::Output, ProposeError>;

@@ -3,14 +3,17 @@
 
 pub(crate) mod driver;
 pub(crate) mod events;
+mod fault;
 pub(crate) mod handle;
 pub(crate) mod inbox;
 pub(crate) mod log_reader;
 pub(crate) mod log_scrub;
 pub(crate) mod mailbox;
-pub(crate) mod membership;
+pub(crate) mod origin;
+mod peer_port;
 pub(crate) mod raft_state;
+pub(crate) mod repair;
 pub(crate) mod session;
-pub(crate) mod status;
 pub(crate) mod subscription;
 pub(crate) mod upgrade;
+pub(crate) mod witness;

@@ -6,7 +6,7 @@ use quorate_base::{Index, LogId, NodeId, Term};
 use quorate_node::Upgrade;
 use quorate_raft::Log;
 
-use crate::group::status::Status;
+use crate::status::Status;
 
 /// The most terms in [`RaftState::terms`].
 const MAX_TERMS: usize = 32;

@@ -9,11 +9,13 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use quorate_base::{Index, LogId, StateMachine};
+use quorate_dir::seal::seal_entry;
 use thiserror::Error;
 
-use crate::backup::seal::{Source, seal_entry};
+use crate::error::LogReadError;
 use crate::group::handle::Handle;
-use crate::group::log_reader::{CommittedEntry, LogReadError, LogReader};
+use crate::group::log_reader::{CommittedEntry, LogReader};
+use crate::group::origin::Source;
 
 /// The size of one read. Log writes wait while it runs.
 const READ_BYTES: usize = 1 << 20;

@@ -13,7 +13,7 @@ use crate::checkpoint::{Checkpointed, State};
 use crate::group::handle::Handle;
 
 /// The handle of group 0.
-pub(super) type Root = Handle<Checkpointed<CatalogState>>;
+pub(crate) type Root = Handle<Checkpointed<CatalogState>>;
 
 /// Begins each command. A member that was started with `start` by mistake can commit other commands in group 0,
 /// and those must not stop the hosts.
@@ -26,7 +26,7 @@ pub(crate) fn proposal(command: &Command) -> Bytes {
 
 /// This host's copy of the catalog.
 #[derive(Debug, Default)]
-pub(super) struct SharedCatalog {
+pub(crate) struct SharedCatalog {
     catalog: Mutex<Catalog>,
     changes: Mutex<Changes>,
     changed: Notify,
@@ -34,14 +34,14 @@ pub(super) struct SharedCatalog {
 
 /// The groups whose placement may have changed.
 #[derive(Debug, Default)]
-pub(super) struct Changes {
+pub(crate) struct Changes {
     pub groups: BTreeSet<GroupId>,
     /// A snapshot has replaced the catalog.
     pub all: bool,
 }
 
 impl SharedCatalog {
-    pub(super) fn lock(&self) -> MutexGuard<'_, Catalog> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, Catalog> {
         self.catalog.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -50,7 +50,7 @@ impl SharedCatalog {
     }
 
     /// Waits for the next batch of commands. Cancel-safe.
-    pub(super) async fn next_changes(&self) -> Changes {
+    pub(crate) async fn next_changes(&self) -> Changes {
         self.changed.notified().await;
         std::mem::take(&mut self.changes())
     }
@@ -58,13 +58,13 @@ impl SharedCatalog {
 
 /// The [`State`] of group 0.
 #[derive(Debug)]
-pub(super) struct CatalogState {
+pub(crate) struct CatalogState {
     shared: Arc<SharedCatalog>,
     failure: Option<io::Error>,
 }
 
 impl CatalogState {
-    pub(super) fn new(shared: Arc<SharedCatalog>) -> CatalogState {
+    pub(crate) fn new(shared: Arc<SharedCatalog>) -> CatalogState {
         CatalogState {
             shared,
             failure: None,

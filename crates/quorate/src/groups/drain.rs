@@ -12,7 +12,7 @@ use super::Groups;
 use super::error::{CatalogError, GroupError};
 use super::inspect::has_quorum;
 use super::moves::Outages;
-use crate::group::membership::MemberChange;
+use crate::membership::MemberChange;
 
 /// The moves that an evacuation runs at once.
 const MAX_MOVES: usize = 64;
@@ -124,7 +124,7 @@ impl<S: StateMachine> Groups<S> {
     }
 
     /// See [`Builder::replace_after`](crate::Builder::replace_after).
-    pub(super) async fn replace_lost_hosts(self, period: Duration) {
+    pub(crate) async fn replace_lost_hosts(self, period: Duration) {
         let is_lost = |host| self.down_for(host) > period && self.root.status().is_leader();
         let mut retries = BTreeMap::new();
         loop {

@@ -7,18 +7,15 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::disk::{OUTVOTED, keep_outvoted};
 use quorate_base::{Damage, DamageKind, Disk, DiskFile, GroupId, NodeId};
+use quorate_dir::displaced::state::{StateDisk, is_spare, keep_spare, remove_if_present};
+use quorate_dir::dispute;
+use quorate_dir::names::{Owner, prefix, split_owner};
 use quorate_node::repair::{LEDGER, Ledger};
 use quorate_node::staging::STAGING;
 
-use super::dispute;
-use crate::data_dir::replace::{StateDisk, is_spare, keep_spare, remove_if_present};
-
-/// A group, and the ID of its replica.
-pub(crate) type Owner = (GroupId, NodeId);
-
 /// The files of all replicas.
 #[derive(Debug)]
-pub(super) struct Files {
+pub(crate) struct Files {
     disk: StateDisk,
     /// Their names. Listing the directory for each replica would take quadratic time. A spare stays listed after it
     /// has given way.
@@ -27,26 +24,15 @@ pub(super) struct Files {
 
 /// The files of one replica.
 #[derive(Debug)]
-pub(super) struct ReplicaDisk {
+pub(crate) struct ReplicaDisk {
     files: Arc<Files>,
     owner: Owner,
-}
-
-pub(crate) fn prefix((group, replica): Owner) -> String {
-    format!("group-{}.{}-", group.0, replica.0)
-}
-
-/// The replica that a file belongs to, and its name there.
-pub(crate) fn split_owner(name: &str) -> Option<(Owner, &str)> {
-    let (group, replica) = name.strip_prefix("group-")?.split_once('-')?.0.split_once('.')?;
-    let owner = (GroupId(group.parse().ok()?), NodeId(replica.parse().ok()?));
-    Some((owner, name.strip_prefix(&prefix(owner))?))
 }
 
 impl Files {
     /// Removes the files of replicas that are not in the log. A crash during a creation or a deletion leaves such
     /// files.
-    pub(super) fn open(
+    pub(crate) fn open(
         disk: StateDisk,
         is_in_log: impl Fn(GroupId, NodeId) -> bool,
     ) -> io::Result<Arc<Files>> {
@@ -66,7 +52,7 @@ impl Files {
         Ok(files)
     }
 
-    pub(super) fn of(self: &Arc<Self>, group: GroupId, replica: NodeId) -> Arc<ReplicaDisk> {
+    pub(crate) fn of(self: &Arc<Self>, group: GroupId, replica: NodeId) -> Arc<ReplicaDisk> {
         let (files, owner) = (self.clone(), (group, replica));
         Arc::new(ReplicaDisk { files, owner })
     }
@@ -78,13 +64,13 @@ impl Files {
 
 impl ReplicaDisk {
     /// The disk for the replica's machine and flusher, which must share it.
-    pub(super) fn state_disk(self: &Arc<Self>) -> StateDisk {
+    pub(crate) fn state_disk(self: &Arc<Self>) -> StateDisk {
         self.files.disk.for_replica(self.owner, self.clone())
     }
 
     /// Removes all files but outvoted and diverged states, which only an operator deletes. That need not be durable, since the next
     /// start would remove them again.
-    pub(super) fn clear(&self) -> io::Result<()> {
+    pub(crate) fn clear(&self) -> io::Result<()> {
         self.keep_disputed_spare()?;
         self.keep_diverged_state()?;
         self.list()?
@@ -94,7 +80,7 @@ impl ReplicaDisk {
     }
 
     /// Renames all files to those of another replica, durably.
-    pub(super) fn move_to(&self, other: &ReplicaDisk) -> io::Result<()> {
+    pub(crate) fn move_to(&self, other: &ReplicaDisk) -> io::Result<()> {
         self.list()?
             .iter()
             .try_for_each(|name| self.rename_to(name, other.full(name)))?;
@@ -103,7 +89,7 @@ impl ReplicaDisk {
 
     /// Renames the files of a damaged state, so that its machine opens empty. They stay until the replica is deleted. The
     /// ledger is written first and removed last, so that a crash cannot leave a part of the state that looks intact.
-    pub(super) fn set_aside(&self, damage: Damage, nonce: u64) -> io::Result<()> {
+    pub(crate) fn set_aside(&self, damage: Damage, nonce: u64) -> io::Result<()> {
         const ASIDE: &str = "damaged-";
         self.keep_disputed_spare()?;
         let mut ledger = Ledger::default();
@@ -159,7 +145,7 @@ impl ReplicaDisk {
         Ok(())
     }
 
-    pub(super) fn full(&self, name: &str) -> String {
+    pub(crate) fn full(&self, name: &str) -> String {
         prefix(self.owner) + name
     }
 

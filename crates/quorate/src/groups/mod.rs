@@ -13,25 +13,20 @@
 //! | changing replicas; taking a host out of service; lost majorities | `moves`; `drain`; `recovery` |
 //! | why a group does not work, and what helps | `diagnosis` |
 
-pub(crate) mod budget;
 pub(crate) mod catalog;
 pub(crate) mod diagnosis;
-pub(crate) mod dispute;
 mod drain;
 pub(crate) mod error;
-pub(crate) mod events;
 pub(crate) mod files;
 mod inspect;
 mod moves;
 pub(crate) mod recovery;
-mod replica;
-pub(crate) mod router;
+pub(crate) mod replica;
 pub(crate) mod routing;
 mod skip;
-mod slots;
-pub(crate) mod start;
-mod supervisor;
-mod upkeep;
+pub(crate) mod slots;
+pub(crate) mod supervisor;
+pub(crate) mod upkeep;
 
 use std::sync::{Arc, Weak};
 
@@ -44,17 +39,17 @@ use tokio::time::Instant;
 use crate::config::Config;
 use crate::error::{ChangeError, ChangeRefusal, Fatal, PeerRequestError, ProposeError, Reason};
 use crate::group::handle::Handle;
-use crate::group::membership::{MemberChange, Membership};
-use crate::group::status::Status;
 use crate::group::upgrade::FinalizeError;
+use crate::host::census::{GroupEvents, GroupStats};
 use crate::host::peer::requests::PeerRequest;
+use crate::host::router::Router;
+use crate::membership::{MemberChange, Membership};
 use crate::metrics::Metrics;
 use crate::prometheus::MetricsText;
+use crate::status::Status;
 use catalog::{Root, SharedCatalog};
 use error::GroupError;
-use events::{GroupEvents, GroupStats};
 use replica::Host;
-use router::Router;
 use slots::Slots;
 
 /// How many replicas hand over their leadership at once when the host stops.
@@ -66,12 +61,12 @@ const SHUTDOWN_WAVE: usize = 512;
 /// any host, and need a majority of the voting hosts. They are retried for [`Config::timeout`], and can be
 /// repeated after any error or crash. Existing groups work without the catalog.
 pub struct Groups<S: StateMachine> {
-    config: Arc<Config>,
-    root: Root,
-    router: Arc<Router>,
-    slots: Arc<Slots<S>>,
-    catalog: Arc<SharedCatalog>,
-    host: Weak<Host<S>>,
+    pub(crate) config: Arc<Config>,
+    pub(crate) root: Root,
+    pub(crate) router: Arc<Router>,
+    pub(crate) slots: Arc<Slots<S>>,
+    pub(crate) catalog: Arc<SharedCatalog>,
+    pub(crate) host: Weak<Host<S>>,
 }
 
 impl<S: StateMachine> Clone for Groups<S> {

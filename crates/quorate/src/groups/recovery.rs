@@ -8,6 +8,9 @@ use std::sync::atomic::Ordering::Acquire;
 use std::sync::{Arc, Mutex};
 
 use quorate_base::{DamageKind, GroupId, Index, LogId, NodeId, StateMachine, Term};
+use quorate_dir::flush::{Flush, flush};
+use quorate_dir::machine_failure;
+use quorate_dir::seal::Unsealer;
 use quorate_node::Boot;
 use quorate_node::groups::{
     CatalogError, Command, HOST, Label, Placement, Recovery, ReplicaReport, ReplicaSet, ReplicaState,
@@ -22,15 +25,12 @@ use super::files::ReplicaDisk;
 use super::inspect::{Reports, has_quorum, is_intact, is_unseen, log_order, stranded_voter};
 use super::moves::Outages;
 use super::replica::Host;
-use super::router::lock;
 use super::skip::{self, SKIP_LEVEL};
-use crate::backup::seal::Unsealer;
-use crate::backup::skip_lost_indexes;
-use crate::data_dir::flush::{Flush, flush};
 use crate::error::Fatal;
 use crate::host::pool::Lane;
+use crate::host::router::lock;
 use crate::host::work::{blocking, catch_panic};
-use crate::machine_failure;
+use crate::replay::skip_lost_indexes;
 
 /// The result of [`Groups::recover`] or [`Groups::restore`]. `Display` says what may have been lost.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Drop for Restored {
 /// The restored snapshots that wait for their replicas, each with its fence. One outlives a caller that has given up,
 /// because its command may still be committed.
 #[derive(Default)]
-pub(super) struct Restores(Mutex<BTreeMap<GroupId, (u64, Arc<Restored>)>>);
+pub(crate) struct Restores(Mutex<BTreeMap<GroupId, (u64, Arc<Restored>)>>);
 
 impl Restores {
     fn offer(
@@ -299,7 +299,7 @@ impl<S: StateMachine> Host<S> {
                 format!("{at} is not the position of a snapshot"),
             ));
         }
-        let disk = self.files.of(group, NodeId(crate::opened::random()? | 1 << 63));
+        let disk = self.files.of(group, NodeId(quorate_dir::random()? | 1 << 63));
         let mut restored = Restored {
             group,
             at,
@@ -318,7 +318,7 @@ impl<S: StateMachine> Host<S> {
                 Flush::Done if machine.durable() >= raised.index => Ok(raised),
                 // The machine may flush in the background.
                 Flush::Done => {
-                    crate::backup::flush(&mut machine, self.config.shutdown_timeout()).map(|()| raised)
+                    crate::replay::flush(&mut machine, self.config.shutdown_timeout()).map(|()| raised)
                 }
                 Flush::NoSpace => Err(io::ErrorKind::StorageFull.into()),
                 Flush::Failed(error) => Err(error),

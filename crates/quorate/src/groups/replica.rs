@@ -3,9 +3,13 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::Ordering::SeqCst;
+use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use quorate_base::{Damage, DamageKind, Disk, GroupId, Index, NodeId, StateMachine};
+use quorate_dir::displaced::state::StateDisk;
+use quorate_dir::repairs::MachineDisk;
+use quorate_dir::{StartError, dispute};
 use quorate_node::displaced::Disposal;
 use quorate_node::event::MachineOp;
 use quorate_node::groups::{Hosted, Label};
@@ -15,40 +19,35 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 
 use super::catalog::SharedCatalog;
-use super::dispute;
-use super::events::GroupEvent;
 use super::files::{Files, ReplicaDisk};
 use super::recovery::Restores;
-use super::router::{Route, Router};
 use super::skip::{self, Source};
 use super::slots::{FailedState, Slot, Slots};
-use crate::builder::Tuning;
 use crate::config::Config;
-use crate::data_dir::repairs::MachineDisk;
-use crate::data_dir::replace::StateDisk;
-use crate::error::{Fatal, StartError};
+use crate::config::tuning::{Tuning, node_config};
+use crate::error::Fatal;
 use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Seat, Sharing};
 use crate::group::handle::{Ending, Handle, Hosting, Shared};
 use crate::group::inbox::Done;
+use crate::host::census::GroupEvent;
 use crate::host::disk_thread::{GroupLog, HostLog};
 use crate::host::executor::Spawner;
 use crate::host::flusher::Flusher;
 use crate::host::peer::requests::PeerRequests;
 use crate::host::pool::{Lane, Pool};
-
+use crate::host::router::{Route, Router};
 use crate::host::staging::Staging;
 use crate::host::work::{Report, Reports, catch_panic, catch_task_panic};
 use crate::metrics::Metrics;
-use crate::opened::node_config;
 
 /// The entries that wait for one state machine may take this fraction of the log's budget.
 const BACKLOG_FRACTION: u64 = 16;
 
 /// Opens the state machine of a group.
-pub(super) type Open<S> = Box<dyn Fn(GroupId, Arc<dyn Disk>) -> io::Result<S> + Send + Sync>;
+pub(crate) type Open<S> = Box<dyn Fn(GroupId, Arc<dyn Disk>) -> io::Result<S> + Send + Sync>;
 
 /// What the replicas of a host share.
-pub(super) struct Host<S: StateMachine> {
+pub(crate) struct Host<S: StateMachine> {
     /// Without the list of members, of which each replica would keep a copy.
     pub config: Arc<Config>,
     pub tuning: Tuning,
@@ -75,7 +74,7 @@ pub(super) struct Host<S: StateMachine> {
 }
 
 /// A replica before it runs.
-pub(super) struct Plan {
+pub(crate) struct Plan {
     pub group: GroupId,
     pub label: Label,
     /// Its records, or `None` if it is not in the log yet.
@@ -95,7 +94,7 @@ struct Opened<S> {
 }
 
 /// A state machine that has not been checked against its log yet.
-pub(super) struct OpenState<S> {
+pub(crate) struct OpenState<S> {
     pub machine: Box<S>,
     pub is_disputed: bool,
     pub states: StateDisk,
@@ -118,7 +117,7 @@ impl Remains {
 }
 
 /// Why a replica cannot be opened.
-pub(super) struct OpenError {
+pub(crate) struct OpenError {
     fatal: Fatal,
     /// Without this, its data may be intact.
     damage: Option<Damage>,
@@ -180,7 +179,7 @@ fn failed_state<S: StateMachine>(shared: &Shared<S>) -> FailedState {
 
 impl<S: StateMachine> Host<S> {
     /// Runs a replica until `obsolete` resolves, and deletes it. Returns its group.
-    pub(super) async fn live(self: Arc<Self>, mut plan: Plan, obsolete: oneshot::Receiver<()>) -> GroupId {
+    pub(crate) async fn live(self: Arc<Self>, mut plan: Plan, obsolete: oneshot::Receiver<()>) -> GroupId {
         let (group, id) = (plan.group, plan.label.id());
         let (disk, lane) = (self.files.of(group, id), self.pool.lane());
         let mut obsolete = std::pin::pin!(async {
@@ -293,7 +292,7 @@ impl<S: StateMachine> Host<S> {
     }
 
     /// Tells a running replica its placement, and then whether it may take requests.
-    pub(super) fn send_placement(&self, group: GroupId, id: NodeId) {
+    pub(crate) fn send_placement(&self, group: GroupId, id: NodeId) {
         // This is read first, so that the placement is at least as recent.
         let admits = self.admits.load(SeqCst);
         let catalog = self.catalog.lock();
@@ -334,7 +333,7 @@ impl<S: StateMachine> Host<S> {
         }))
     }
 
-    pub(super) fn open_state(
+    pub(crate) fn open_state(
         &self,
         group: GroupId,
         label: &Label,

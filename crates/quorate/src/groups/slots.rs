@@ -14,7 +14,7 @@ use crate::error::Fatal;
 use crate::group::handle::Handle;
 
 /// The state of a replica.
-pub(super) enum Slot<S: StateMachine> {
+pub(crate) enum Slot<S: StateMachine> {
     /// It is being opened or deleted.
     Idle,
     /// It is the source of a recovery, and waits for disk space to save its state.
@@ -29,7 +29,7 @@ pub(super) enum Slot<S: StateMachine> {
 
 /// What is known about the state of a failed replica.
 #[derive(Clone, Copy, Default)]
-pub(super) struct FailedState {
+pub(crate) struct FailedState {
     /// The damage that has kept the replica from starting, or a divergence that was found while it ran.
     pub damage: Option<DamageKind>,
     /// Zero if the replica has not started.
@@ -37,7 +37,7 @@ pub(super) struct FailedState {
 }
 
 /// See the module.
-pub(super) struct Slots<S: StateMachine>(Mutex<State<S>>);
+pub(crate) struct Slots<S: StateMachine>(Mutex<State<S>>);
 
 struct State<S: StateMachine> {
     slots: BTreeMap<GroupId, Slot<S>>,
@@ -48,7 +48,7 @@ struct State<S: StateMachine> {
 }
 
 impl<S: StateMachine> Slots<S> {
-    pub(super) fn new() -> Slots<S> {
+    pub(crate) fn new() -> Slots<S> {
         Slots(Mutex::new(State {
             slots: BTreeMap::new(),
             waiters: HashMap::default(),
@@ -62,7 +62,7 @@ impl<S: StateMachine> Slots<S> {
     }
 
     /// The running replica, or why it has failed. `None` otherwise.
-    pub(super) fn get(&self, group: GroupId) -> Option<Result<Handle<S>, Arc<Fatal>>> {
+    pub(crate) fn get(&self, group: GroupId) -> Option<Result<Handle<S>, Arc<Fatal>>> {
         match self.lock().slots.get(&group)? {
             Slot::Idle | Slot::OutOfSpace | Slot::Joining(_) | Slot::Stopped => None,
             Slot::Running(handle) => Some(Ok(handle.clone())),
@@ -71,12 +71,12 @@ impl<S: StateMachine> Slots<S> {
     }
 
     /// Whether the replica has been opened, whatever has become of it.
-    pub(super) fn has_started(&self, group: GroupId) -> bool {
+    pub(crate) fn has_started(&self, group: GroupId) -> bool {
         !matches!(self.lock().slots.get(&group), None | Some(Slot::Idle))
     }
 
     /// A replica that takes part in Raft and whether it is joining, or else its state.
-    pub(super) fn find(&self, group: GroupId) -> Result<(Handle<S>, bool), ReplicaState> {
+    pub(crate) fn find(&self, group: GroupId) -> Result<(Handle<S>, bool), ReplicaState> {
         match self.lock().slots.get(&group).ok_or(ReplicaState::Absent)? {
             Slot::Joining(handle) => Ok((handle.clone(), true)),
             Slot::Running(handle) => Ok((handle.clone(), false)),
@@ -87,7 +87,7 @@ impl<S: StateMachine> Slots<S> {
         }
     }
 
-    pub(super) fn failed_state(&self, group: GroupId) -> Option<FailedState> {
+    pub(crate) fn failed_state(&self, group: GroupId) -> Option<FailedState> {
         match self.lock().slots.get(&group)? {
             Slot::Failed(_, state) => Some(*state),
             _ => None,
@@ -95,16 +95,16 @@ impl<S: StateMachine> Slots<S> {
     }
 
     /// Whether the host has no replica of the group. After [`close`](Slots::close) that is unknown.
-    pub(super) fn is_vacant(&self, group: GroupId) -> bool {
+    pub(crate) fn is_vacant(&self, group: GroupId) -> bool {
         let state = self.lock();
         !state.is_closed && !state.slots.contains_key(&group)
     }
 
-    pub(super) fn failed(&self) -> usize {
+    pub(crate) fn failed(&self) -> usize {
         self.lock().failed
     }
 
-    pub(super) fn running(&self) -> Vec<(GroupId, Handle<S>)> {
+    pub(crate) fn running(&self) -> Vec<(GroupId, Handle<S>)> {
         let running = |(group, slot): (&GroupId, &Slot<S>)| match slot {
             Slot::Running(handle) => Some((*group, handle.clone())),
             _ => None,
@@ -112,7 +112,7 @@ impl<S: StateMachine> Slots<S> {
         self.lock().slots.iter().filter_map(running).collect()
     }
 
-    pub(super) fn set(&self, group: GroupId, slot: Option<Slot<S>>) {
+    pub(crate) fn set(&self, group: GroupId, slot: Option<Slot<S>>) {
         let mut state = self.lock();
         let slot = slot.filter(|_| !state.is_closed);
         let is_failed = |slot: &Option<Slot<S>>| usize::from(matches!(slot, Some(Slot::Failed(..))));
@@ -126,7 +126,7 @@ impl<S: StateMachine> Slots<S> {
     }
 
     /// Makes those that wait for this group, or for any, check again.
-    pub(super) fn wake(&self, group: Option<GroupId>) {
+    pub(crate) fn wake(&self, group: Option<GroupId>) {
         let waiters = &mut self.lock().waiters;
         match group {
             Some(group) => drop(waiters.remove(&group)),
@@ -135,7 +135,7 @@ impl<S: StateMachine> Slots<S> {
     }
 
     /// The host has stopped.
-    pub(super) fn close(&self) {
+    pub(crate) fn close(&self) {
         let mut state = self.lock();
         state.is_closed = true;
         state.failed = 0;
@@ -144,7 +144,7 @@ impl<S: StateMachine> Slots<S> {
     }
 
     /// Calls `check` now and after each change of the group's slot or placement, until it has a result.
-    pub(super) async fn wait<T>(
+    pub(crate) async fn wait<T>(
         &self,
         group: GroupId,
         mut check: impl FnMut() -> Option<Result<T, GroupError>>,

@@ -10,11 +10,11 @@ use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::time::sleep;
 
 use super::catalog::{Root, proposal};
-use super::router::{Batch, Router};
 use crate::config::Config;
 use crate::host::disk_thread::HostLog;
 use crate::host::executor::Spawner;
 use crate::host::pool::Pool;
+use crate::host::router::{Batch, Router};
 use crate::host::work::Report;
 
 /// After a change of the hosts, this many replicas get a turn at once.
@@ -28,7 +28,7 @@ const STALLED_AFTER: u32 = 2;
 const TICK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Sends the beats, and watches the disk and the threads of slow state machines.
-pub(super) async fn beat(router: Arc<Router>, log: HostLog, executor: Spawner, config: Arc<Config>) {
+pub(crate) async fn beat(router: Arc<Router>, log: HostLog, executor: Spawner, config: Arc<Config>) {
     let (mut operation, mut pending) = (None, Duration::ZERO);
     let mut was_stalled = false;
     loop {
@@ -52,7 +52,7 @@ pub(super) async fn beat(router: Arc<Router>, log: HostLog, executor: Spawner, c
 /// Gives every replica a turn after each change of the hosts, so that sleepers notice it. The loss of a host
 /// starts thousands of elections, which would time out if all began at once. A replica with a request does not
 /// wait for its wave.
-pub(super) async fn wake_in_waves(router: Arc<Router>) {
+pub(crate) async fn wake_in_waves(router: Arc<Router>) {
     loop {
         router.changed.notified().await;
         for wave in router.groups().chunks(WAVE) {
@@ -70,14 +70,14 @@ pub(super) async fn wake_in_waves(router: Arc<Router>) {
 }
 
 /// Passes on the disk thread's reports. Waking each replica from that thread would take a system call each.
-pub(super) async fn deliver(mut batches: UnboundedReceiver<Batch>) {
+pub(crate) async fn deliver(mut batches: UnboundedReceiver<Batch>) {
     while let Some(batch) = batches.recv().await {
         batch.into_iter().for_each(|(reports, report)| reports(report));
     }
 }
 
 /// Proposes the replicas' commands. They repeat one that fails.
-pub(super) async fn propose(root: Root, mut commands: UnboundedReceiver<Command>) {
+pub(crate) async fn propose(root: Root, mut commands: UnboundedReceiver<Command>) {
     let mut proposals = JoinSet::new();
     while let Some(command) = commands.recv().await {
         while proposals.try_join_next().is_some() {}
@@ -87,7 +87,7 @@ pub(super) async fn propose(root: Root, mut commands: UnboundedReceiver<Command>
 }
 
 /// Advances group 0's log while the other groups write. See [`Command::Tick`].
-pub(super) async fn tick(root: Root, log: HostLog) {
+pub(crate) async fn tick(root: Root, log: HostLog) {
     let mut recorded = 0;
     loop {
         sleep(TICK_INTERVAL).await;
@@ -99,7 +99,7 @@ pub(super) async fn tick(root: Root, log: HostLog) {
 }
 
 /// Replaces threads of the pool that have been stuck for as long as a stalled disk would be.
-pub(super) async fn relieve(pool: Arc<Pool>, config: Arc<Config>) {
+pub(crate) async fn relieve(pool: Arc<Pool>, config: Arc<Config>) {
     loop {
         sleep(config.election * STALLED_AFTER).await;
         pool.relieve();

@@ -10,25 +10,25 @@ mod repair;
 #[cfg(test)]
 mod tests;
 
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::{Backoff, GroupId, Index};
+use quorate_dir::lock::DirLock;
 use quorate_node::event::{Event, LogOp, StageOp};
 use quorate_wal::{GroupOp, Record, Wal};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use crate::data_dir::lock::DirLock;
-use crate::error::Fatal;
-use crate::group::log_reader::LogReadError;
-use crate::group::status::Space;
+use crate::error::{Fatal, LogReadError};
 use crate::host::executor::{Placement, Spawner};
 use crate::host::staging::Staging;
 use crate::host::work::{Loan, Report, Reports, Work, WorkQueue, catch_panic, spawn_thread};
 use crate::metrics::Metrics;
+use crate::status::Space;
 use groups::{Backlog, Client, Gathered, GroupWork};
 pub(crate) use groups::{GroupLog, HostLog};
 use repair::{Published, Read, Repairs, Scrub};

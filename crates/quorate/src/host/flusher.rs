@@ -2,12 +2,17 @@
 //! that it takes the whole machine, and the node runs without it meanwhile.
 
 use std::io;
-use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use quorate_base::disk::is_full;
 use quorate_base::{Damage, DamageKind, Job, LogId, StateMachine};
+use quorate_dir::displaced::state::StateDisk;
+use quorate_dir::flush::{Flush, flush_disputed};
+use quorate_dir::lock::DirLock;
+use quorate_dir::{dispute, machine_failure};
 use quorate_node::displaced::Disposal;
 use quorate_node::history::HistoryFile;
 use quorate_node::repair::{Ledger, RepairEvent};
@@ -15,15 +20,10 @@ use quorate_node::staging;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use crate::data_dir::flush::{Flush, flush_disputed};
-use crate::data_dir::lock::DirLock;
-use crate::data_dir::replace::StateDisk;
 use crate::error::Fatal;
-use crate::groups::dispute;
 use crate::host::pool::{Lane, Pool};
 use crate::host::staging::wait_for_space;
 use crate::host::work::{catch_panic, catch_task_panic};
-use crate::machine_failure;
 
 /// An operation for the flusher.
 pub(crate) enum FlushOp<S> {

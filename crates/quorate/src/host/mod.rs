@@ -5,28 +5,24 @@
 //! | --- | --- |
 //! | the threads that run Raft and apply commands | [`executor`] and its [`wakers`] |
 //! | the thread of the log, the threads of the stores | [`disk_thread`], [`flusher`] on a [`pool`]; [`work`] queues |
-//! | the disk that they write to | [`disk`], [`staging`] of an incoming snapshot |
-//! | connections to the other members | [`peer`], over a [`transport`]; TLS is in `tls` |
-//! | connecting to a host name | [`net`] |
-//! | a Unix domain socket | [`unix_socket`] |
-//! | a bound for connections that send nothing | [`pending_connections`] |
+//! | an incoming snapshot on the disk; damage in the log | [`staging`]; [`log_damage`] |
+//! | the thread that checks that the data still exists | [`watch`] |
+//! | connections to the other members | [`peer`] |
+//! | what many groups share: messages, memory, statistics | [`router`], [`inquiries`]; [`budget`]; [`census`] |
 //! | threads that give way to requests | [`priority`] |
 
-mod attempts;
-pub(crate) mod disk;
+pub(crate) mod budget;
+pub(crate) mod census;
 pub(crate) mod disk_thread;
 pub(crate) mod executor;
 pub(crate) mod flusher;
-pub mod net;
+pub(crate) mod inquiries;
+pub(crate) mod log_damage;
 pub(crate) mod peer;
-pub(crate) mod pending_connections;
 pub(crate) mod pool;
 pub(crate) mod priority;
-
+pub(crate) mod router;
 pub(crate) mod staging;
-#[cfg(feature = "tls")]
-pub mod tls;
-pub(crate) mod transport;
-pub(crate) mod unix_socket;
 pub(crate) mod wakers;
+pub(crate) mod watch;
 pub(crate) mod work;

@@ -7,10 +7,10 @@ use std::io;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use quorate_dir::lock::DirLock;
 use quorate_env::thread::Condvar;
 use tokio::sync::oneshot;
 
-use crate::data_dir::lock::DirLock;
 use crate::host::work::spawn_thread;
 
 /// The most threads that replace stuck ones.

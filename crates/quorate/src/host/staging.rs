@@ -80,13 +80,11 @@ mod tests {
     use std::io::{self, Read};
 
     use bytes::Bytes;
-    use quorate_node::staging::{STAGING, StagingReader};
+    use quorate_dir::DirDisk;
+    use quorate_node::staging::{STAGING, StagingReader, restore};
     use quorate_testkit::{Call, hooked};
 
-    use quorate_node::staging::restore;
-
     use super::*;
-    use crate::host::disk::DirDisk;
     use crate::testing::TempDir;
 
     /// The chunks of a snapshot, each with its offset and the checksum up to its end.

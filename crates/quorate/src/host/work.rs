@@ -8,14 +8,14 @@ use std::task::Poll;
 use std::time::Duration;
 
 use quorate_base::{GroupId, NodeId};
-use quorate_env::thread::{self, Condvar};
+use quorate_env::thread::{self, Condvar, panic_text};
 use quorate_node::event::Event;
 use quorate_node::groups::{Envelope, Placement};
 use quorate_node::repair::RepairEvent;
 use tokio::task::JoinHandle;
 
 use crate::error::Fatal;
-use crate::group::status::Space;
+use crate::status::Space;
 
 /// A report of a thread or a connection.
 pub(crate) enum Report {
@@ -237,13 +237,6 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
         // The runtime is shutting down, and drops the caller next.
         Err(_) => std::future::pending().await,
     }
-}
-
-/// The text of a panic's payload.
-pub(crate) fn panic_text(payload: &(dyn std::any::Any + Send)) -> String {
-    let text = payload.downcast_ref::<&str>().map(|text| (*text).to_owned());
-    text.or_else(|| payload.downcast_ref::<String>().cloned())
-        .unwrap_or_else(|| "no message".to_owned())
 }
 
 #[cfg(test)]

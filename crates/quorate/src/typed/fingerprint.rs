@@ -4,13 +4,12 @@
 //!
 //! The order of a sequence or map is ignored, because a decoded `HashSet` or `HashMap` has another.
 
+use quorate_dir::mixed;
 use serde::de::value::Error;
 use serde::ser::{
     Serialize, SerializeMap, SerializeSeq, SerializeStruct, SerializeStructVariant, SerializeTuple,
     SerializeTupleStruct, SerializeTupleVariant, Serializer,
 };
-
-use crate::found::mixed;
 
 /// A hash of a value in serde's data model. It is never stored or sent.
 pub(super) fn of<V: Serialize + ?Sized>(value: &V) -> Result<u64, Error> {

@@ -9,8 +9,8 @@ use quorate_raft as raft;
 
 use super::watchdog::Watchdog;
 use super::{ENVELOPE_LEVEL, Root, Seat};
-use crate::group::membership::{Member, Membership};
 use crate::host::disk_thread::LogSource;
+use crate::membership::{Member, Membership};
 
 /// See the module.
 pub(crate) enum Attachment {

@@ -7,10 +7,10 @@ use quorate_base::StateMachine;
 use quorate_node::event::Nanos;
 use quorate_node::history::{FILE, History, HistoryFile, HistoryStatus, Provenance};
 use quorate_node::repair::RepairEvent;
+use quorate_node::supervisor::Cause;
 
 use super::{Attachment, Driver};
 use crate::error::Fatal;
-use crate::rejoin::Cause;
 
 impl<S: StateMachine> Driver<S> {
     /// The flusher also restores snapshots, so it writes the record of a copy before the copy itself.

@@ -27,12 +27,11 @@ use crate::config::Config;
 use crate::error::{CheckpointError, ReadError, Reason};
 use crate::group::handle::Shared;
 use crate::group::inbox::{CheckpointReply, Done, ReadFn};
-use crate::group::status::Space;
 use crate::host::executor::{Placement, Spawner};
 use crate::host::flusher::{FlushOp, Flusher, Rebuild};
 use crate::host::pool::Lane;
-
 use crate::host::work::{Report, catch_panic};
+use crate::status::Space;
 
 /// A slice applies entries for this fraction of a heartbeat interval, and runs reads for as long.
 const SLICES_PER_HEARTBEAT: u32 = 10;

@@ -15,8 +15,8 @@ use quorate_raft::{self as raft, Change, Raft};
 use tokio::sync::oneshot;
 
 use super::{Attachment, Driver};
-use crate::group::membership::{Member, Membership};
 use crate::host::peer::Links;
+use crate::membership::{Member, Membership};
 
 /// A peer below this feature level does not know [`Content::Durable`], and may log that it has skipped a frame.
 const DURABLE_LEVEL: u32 = 5;

@@ -46,15 +46,15 @@ use quorate_node::repair::RepairEvent;
 use quorate_raft::RoleKind;
 use tokio::time::Instant;
 
-use crate::config::Config;
+use crate::config::{Config, nanos};
 use crate::error::{Fatal, ReadError, Reason};
 use crate::group::events::EventKind;
 use crate::group::handle::Shared;
 use crate::group::inbox::{Batch, Done};
-use crate::group::membership::Membership;
 use crate::host::disk_thread::DiskThread;
 use crate::host::flusher::Flushed;
 use crate::host::work::{Report, catch_task_panic};
+use crate::membership::Membership;
 pub(crate) use attachment::Attachment;
 pub(crate) use envelopes::ENVELOPE_LEVEL;
 use install::PendingInstall;
@@ -125,10 +125,6 @@ impl<S: StateMachine> Drop for Closing<S> {
     fn drop(&mut self) {
         self.0.close();
     }
-}
-
-pub(crate) fn nanos(duration: Duration) -> Nanos {
-    Nanos::try_from(duration.as_nanos()).unwrap_or(Nanos::MAX)
 }
 
 impl<S: StateMachine> Driver<S> {

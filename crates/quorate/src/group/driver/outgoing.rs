@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use quorate_base::{Digest, SnapshotReader, StateMachine};
 use quorate_env::JoinSet;
+use quorate_env::thread::panic_text;
 use quorate_node::event::{Event, StreamId};
 use tokio::sync::OwnedSemaphorePermit;
 
@@ -16,7 +17,7 @@ use super::slice::OpenedSnapshot;
 use crate::error::Fatal;
 use crate::group::handle::Shared;
 use crate::group::inbox::Done;
-use crate::host::work::{Report, catch_panic, panic_text, spawn_blocking};
+use crate::host::work::{Report, catch_panic, spawn_blocking};
 
 /// An outgoing snapshot. It has no reader while another thread reads a chunk.
 struct OpenSnapshot {

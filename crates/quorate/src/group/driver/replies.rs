@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::error::{ChangeError, ProposeError, ReadError, Reason};
 use crate::group::inbox::{ChangeReply, ReadFn};
 use crate::group::mailbox::{Outcome, Reply};
-use crate::group::membership::Membership;
+use crate::membership::Membership;
 use crate::metrics::Metrics;
 
 /// The callers that wait for one read of the node. All reads of a turn share one, since they succeed or fail

@@ -15,10 +15,9 @@ use super::commits::Commits;
 use super::stop::Stop;
 use crate::group::events::TransferReason;
 use crate::group::inbox::Deferrable;
-
-use crate::groups::events::{GroupEvent, Standing};
-use crate::groups::router::Router;
+use crate::host::census::{GroupEvent, Standing};
 use crate::host::disk_thread::GroupLog;
+use crate::host::router::Router;
 
 /// A replica's place on its host. Dropping it tells the other replicas.
 pub(crate) struct Seat {

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use quorate_base::machine::Overflow;
 use quorate_base::{Digest, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine};
+use quorate_dir::machine_failure;
 use quorate_node::event::{MachineOp, StreamId, ToApply, Token};
 use tokio::time::Instant;
 
@@ -19,9 +20,8 @@ use super::read_queue::ReadQueue;
 use super::state_check::Sampler;
 use crate::error::Fatal;
 use crate::group::log_reader::LogAccess;
-use crate::group::status::Space;
 use crate::host::work::explain_panic;
-use crate::machine_failure;
+use crate::status::Space;
 
 /// The state machine with the input and the output of a slice. It is reused, so that its lists keep their
 /// memory.

@@ -9,7 +9,7 @@ use quorate_raft::RoleKind;
 
 use super::Driver;
 use crate::config::Config;
-use crate::group::status::{PeerStatus, Role, Space, Status};
+use crate::status::{PeerStatus, Role, Space, Status};
 
 /// The parts of the status that the node does not know.
 pub(crate) struct LocalState {

@@ -10,8 +10,8 @@ use tokio::sync::oneshot;
 use super::{Attachment, Driver};
 use crate::group::events::{EventKind, WitnessEvent};
 use crate::group::inbox::Done;
-use crate::group::membership::Member;
-use crate::witness::Place;
+use crate::group::witness::Place;
+use crate::membership::Member;
 
 /// The pause before a member asks again what runs at its registered address.
 const ADDRESS_RETRY: Duration = Duration::from_secs(2);

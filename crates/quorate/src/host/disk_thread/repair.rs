@@ -13,9 +13,8 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{DiskOp, DiskThread, Fetch, LogSource, Worker};
-use crate::error::Fatal;
-use crate::group::log_reader::LogReadError;
-use crate::group::log_scrub::{LogDamage, LogRepairs};
+use crate::error::{Fatal, LogReadError};
+use crate::host::log_damage::{LogDamage, LogRepairs};
 
 /// A disk that needs more than this many repairs in this time is failing.
 const MAX_REPAIRS: (usize, Duration) = (10, Duration::from_secs(3600));

@@ -3,13 +3,13 @@ use std::sync::mpsc;
 
 use bytes::Bytes;
 use quorate_base::{Disk, GroupId, NodeId};
+use quorate_dir::DirDisk;
 use quorate_node::Staging;
 use quorate_node::event::StageOp;
 use quorate_testkit::disk::MemDisk;
 use quorate_testkit::{Call, hooked};
 
 use super::*;
-use crate::host::disk::DirDisk;
 use crate::testing::{Idle, TempDir};
 use crate::{Checkpointed, State};
 
@@ -405,7 +405,7 @@ async fn an_outvoted_state_in_the_machines_own_storage_is_kept_as_a_snapshot() {
             let done = carry_out(op, &disk, &Weak::new(), &false.into()).await;
             assert!(matches!(done, Flushed::Restored { .. } | Flushed::Rebuilt { .. }));
             let kept = medium.files().remove("snapshot-1-5.outvoted-1").map(|bytes| {
-                let state = crate::backup::seal::Unsealer::open(&bytes[..], LogId::new(1, 5));
+                let state = quorate_dir::seal::Unsealer::open(&bytes[..], LogId::new(1, 5));
                 io::read_to_string(state.unwrap()).unwrap()
             });
             let expected = is_kept.then_some("outvoted");

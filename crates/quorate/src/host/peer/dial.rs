@@ -8,6 +8,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use quorate_base::{Backoff, NodeId};
+use quorate_net::Stream;
+use quorate_net::attempts::Attempts;
 use quorate_node::event::Event;
 use quorate_node::handshake::{Answer, Stranger, Verdict};
 use quorate_node::repair::RepairEvent;
@@ -22,8 +24,6 @@ use super::links::Dialing;
 use super::outbox::{Item, Outbox};
 use super::{Jitter, Lane};
 use crate::error::Fatal;
-use crate::host::attempts::Attempts;
-use crate::host::transport::Stream;
 use crate::host::wakers::when_woken;
 use crate::host::work::Report;
 use crate::metrics::PeerMetrics;

@@ -5,13 +5,13 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
+use quorate_net::Transport;
 use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, Welcome, answer_len};
 use quorate_node::rejoin::{Question, Reply};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::admission::ADMIT_TIMEOUT;
-use crate::host::transport::Transport;
 
 /// The time limit of the whole exchange.
 const TIMEOUT: Duration = Duration::from_secs(5);

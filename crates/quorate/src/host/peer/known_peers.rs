@@ -14,15 +14,16 @@ use std::time::Duration;
 
 use quorate_base::disk::is_full;
 use quorate_base::{Disk, Index, NodeId, Term};
+use quorate_dir::identity::Identity;
+use quorate_dir::lock::DirLock;
+use quorate_env::thread::panic_text;
 use quorate_node::handshake::{Hello, Refusal};
 use quorate_node::known_peers::{Changed, KnownPeers};
 use quorate_raft::Membership;
 
 use super::own_addresses::{self, OwnAddresses};
-use crate::data_dir::identity::Identity;
-use crate::data_dir::lock::DirLock;
 use crate::error::Fatal;
-use crate::host::work::{Report, Reports, panic_text, spawn_blocking};
+use crate::host::work::{Report, Reports, spawn_blocking};
 
 /// How often the file is saved if a term has changed. New log positions alone come all the time: they are
 /// saved every tenth time.

@@ -12,7 +12,9 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use quorate_base::{Index, NodeId, Term};
+use quorate_dir::kind::Kind;
 use quorate_env::JoinSet;
+use quorate_net::Transport;
 use quorate_node::About;
 use quorate_node::groups::Envelope;
 use quorate_node::handshake::{Certificate, Hello, Local, NodeInfo, Refusal, Welcome};
@@ -31,8 +33,6 @@ use super::outbox::Item;
 use super::own_addresses::OwnAddresses;
 use super::requests::{PeerRequests, RequestQueue, RequestQueues};
 use super::{Lane, Runtimes};
-use crate::data_dir::kind::Kind;
-use crate::host::transport::Transport;
 use crate::host::work::Reports;
 use crate::metrics::Metrics;
 

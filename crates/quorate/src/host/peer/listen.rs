@@ -9,7 +9,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_base::{GroupId, Index, NodeId};
+use quorate_dir::kind::Kind;
 use quorate_env::JoinSet;
+use quorate_net::pending_connections::{PendingConnections, Place, host_of};
+use quorate_net::{Accepted, Stream, Transport};
 use quorate_node::event::Event;
 use quorate_node::handshake::{Answer, Hello, Refusal, Stranger, Verdict};
 use quorate_node::history::History;
@@ -31,11 +34,6 @@ use super::known_peers::KnownPeersFile;
 use super::links::{Links, Myself};
 use super::requests::PeerRequests;
 use super::{Lane, MAX_FRAME};
-use crate::data_dir::kind::Kind;
-use crate::host::pending_connections::{PendingConnections, Place, host_of};
-#[cfg(feature = "tls")]
-pub(crate) use crate::host::tls::certificate_of;
-use crate::host::transport::{Accepted, Stream, Transport};
 use crate::host::wakers::when_woken;
 use crate::host::work::{Report, Reports};
 use crate::metrics::Metrics;
@@ -492,6 +490,18 @@ async fn write_answer(stream: &mut Box<dyn Stream>, answer: &Answer) -> io::Resu
 pub(crate) async fn write_flushed(stream: &mut Box<dyn Stream>, bytes: &[u8]) -> io::Result<()> {
     stream.write_all(bytes).await?;
     stream.flush().await
+}
+
+/// The certificate that the other side of an accepted connection has shown.
+#[cfg(feature = "tls")]
+pub(crate) fn certificate_of(stream: &dyn Stream) -> Option<quorate_node::handshake::Certificate> {
+    quorate_net::tls::certificate_of(stream).map(|shown| quorate_node::handshake::Certificate {
+        common_name: shown.common_name,
+        hosts: shown.hosts,
+        is_clients: shown.is_clients,
+        is_allowed: shown.is_allowed,
+        is_public: shown.is_public,
+    })
 }
 
 /// Without TLS there are no certificates.

@@ -8,17 +8,18 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_env::JoinSet;
+use quorate_env::thread::panic_text;
+use quorate_net::Transport;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::{Semaphore, mpsc};
 use tracing::Instrument;
 
 use crate::config::{Config, MAX_PROPOSAL};
 use crate::error::Fatal;
-use crate::host::transport::Transport;
-use crate::host::work::{Report, Reports, panic_text};
+use crate::host::work::{Report, Reports};
 use crate::metrics::Metrics;
 
-mod admission;
+pub(crate) mod admission;
 mod certificates;
 mod dial;
 mod frame;

@@ -127,8 +127,9 @@ fn host_of(address: &str) -> &str {
 
 #[cfg(test)]
 mod tests {
+    use quorate_dir::DirDisk;
+
     use super::*;
-    use crate::host::disk::DirDisk;
     use crate::testing::TempDir;
 
     fn at(addresses: &[&str]) -> Vec<String> {

@@ -9,9 +9,9 @@ use quorate_base::{Backoff, StateMachine};
 use crate::error::{ChangeError, ChangeRefusal};
 use crate::group::driver::Driver;
 use crate::group::handle::Handle;
-use crate::group::membership::{Member, MemberChange};
 use crate::host::peer::Links;
 use crate::host::peer::own_addresses::OwnAddresses;
+use crate::membership::{Member, MemberChange};
 
 /// The pauses after failed attempts. A cluster may stay for long at a feature level without descriptions.
 const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_secs(1), Duration::from_secs(60));

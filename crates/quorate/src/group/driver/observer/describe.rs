@@ -7,9 +7,9 @@ use quorate_base::{NodeId, Term};
 use crate::Remedy;
 use crate::config::Config;
 use crate::group::events::{ElectionCause, EventKind, StepDownCause, TransferReason, WitnessEvent};
-use crate::group::membership::{Member, Membership};
-use crate::repair::RepairObstacle;
-use crate::witness::WitnessStatus;
+use crate::group::repair::RepairObstacle;
+use crate::group::witness::WitnessStatus;
+use crate::membership::{Member, Membership};
 
 /// Descriptions of members that the current membership may lack.
 pub(super) struct Names {

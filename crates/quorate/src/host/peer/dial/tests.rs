@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 use quorate_base::Term;
+use quorate_dir::DirDisk;
+use quorate_net::TcpTransport;
 use quorate_node::handshake::{Hello, NodeInfo, Refusal};
 use quorate_node::known_peers::KnownPeers;
 use quorate_node::message::{PeerMessage, RequestId};
@@ -15,8 +17,6 @@ use super::super::known_peers::KnownPeersFile;
 use super::super::links::{Links, Myself};
 use super::super::requests::{PeerRequests, RequestFrame, RequestQueue, RequestQueues};
 use super::*;
-use crate::host::disk::DirDisk;
-use crate::host::transport::TcpTransport;
 use crate::host::work::Reports;
 use crate::metrics::Metrics;
 use crate::testing::TempDir;
@@ -79,7 +79,7 @@ fn bench(address: String) -> Bench {
         shared: Arc::new(Dialing {
             links: Links::new(me),
             myself: Arc::new(Myself {
-                kind: crate::data_dir::kind::Kind::OneGroup,
+                kind: quorate_dir::kind::Kind::OneGroup,
                 id: me,
                 cluster: 7,
                 features: 2,

@@ -2,11 +2,11 @@
 
 use std::sync::{Condvar, mpsc};
 
+use quorate_dir::DirDisk;
 use quorate_node::handshake::NodeInfo;
 use quorate_testkit::{Call, hooked};
 
 use super::*;
-use crate::host::disk::DirDisk;
 use crate::testing::TempDir;
 
 fn hello(boot: u64) -> Hello {

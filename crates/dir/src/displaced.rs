@@ -1,0 +1,4 @@
+//! Displaced data.
+
+pub mod placeholders;
+pub mod state;
