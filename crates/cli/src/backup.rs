@@ -234,7 +234,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if !args.condition.holds(&args.member.data_dir())? {
         return Ok(());
     }
-    crate::data_dir::pending::mark(&args.member.data_dir())?;
+    quorate_dir::operation::reservation::mark(&args.member.data_dir())?;
     if args.moment.at.is_none() && config_of(&args.member)?.members.len() > 1 {
         return Err(Failure::usage(
             "--at is required for a multi-member cluster, so that all members restore the same state \

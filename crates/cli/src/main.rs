@@ -14,7 +14,6 @@ mod debug_log;
 mod demo;
 mod diff;
 mod discovery;
-mod etcd_dir;
 mod exit_code;
 mod flags;
 mod gateway;

@@ -15,12 +15,12 @@ use std::time::Duration;
 
 use quorate_backup::migrate::{Migration, Monitor, Peer, SourceCluster, SourceWrites, Target, check_source};
 use quorate_client::proxy::ClientForwarder;
+use quorate_dir::operation::reservation;
 use quorate_server::{MigrationStatus, ServerConfig, Serves, listen_for_clients, raise_descriptor_limit};
 use tokio::runtime::Builder;
 
 use crate::args::ServerArgs;
 use crate::client::{Cluster, Failure};
-use crate::data_dir::pending;
 use crate::flags::{Action, Program, Values};
 use crate::gateway::without_scheme;
 use crate::serve::{self, Start};
@@ -59,7 +59,7 @@ pub fn run(args: &MigrateArgs) -> Result<(), Failure> {
         if args.switch_if.is_some() && values.get("initial-cluster-state") == "existing" {
             return serve::run(args.serve.clone(), Program::Quorate);
         }
-        problems.record(pending::mark(Path::new(values.get("data-dir"))).map_err(Failure::from));
+        problems.record(reservation::mark(Path::new(values.get("data-dir"))).map_err(Failure::from));
     }
     let founder = match problems.record(serve::start_of(args.serve.clone())) {
         Some(Start::Founder(config, peer_addresses)) => Some((target_of(&config), config, peer_addresses)),

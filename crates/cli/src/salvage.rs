@@ -13,13 +13,14 @@ use clap::Args;
 use quorate::files::STORE_FILES;
 use quorate::recover::{self, Recovery, witness_to_retire};
 use quorate::salvage::{self, Report, SET_ASIDE, SalvageError, Salvaged};
+use quorate_dir::DirError;
+use quorate_dir::layout::Layout;
 use quorate_kv::StoreLoss;
 use quorate_server::backup::{Bump, recover_and_bump};
 
 use crate::admin::doctor;
 use crate::args::cluster_id;
 use crate::client::Failure;
-use crate::data_dir::{DataDirError, Layout};
 use crate::flags::Program;
 use crate::recover::{planned_bump, witness_step};
 use crate::snapshot::args::BumpArgs;
@@ -129,7 +130,7 @@ fn bump_for(args: BumpArgs, report: &Report, loss: &StoreLoss) -> Option<Bump> {
 }
 
 /// The directory with the member's files. Without an `identity` file, both layouts look empty.
-fn node_dir(dir: &Path) -> Result<PathBuf, DataDirError> {
+fn node_dir(dir: &Path) -> Result<PathBuf, DirError> {
     let layout = Layout::of(dir)?;
     let nested = layout.node_dir(dir, Program::Etcd)?;
     if layout == Layout::Empty && nested.is_dir() {

@@ -2,18 +2,17 @@
 //! directory: its parent belongs to root, and a container may have no writable `/tmp`.
 
 use std::fs::{self, File};
-use std::io::{self, ErrorKind};
+use std::io::{self};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
+use quorate_dir::names::SCRATCH;
+use quorate_dir::operation::reservation::{self, leftovers};
 use rustix::fs::{FlockOperation, flock};
 
 use crate::client::{Failure, signals};
-use crate::{data_dir, output};
-
-/// [`quorate::foreign`] ignores entries with such names, so a data directory with one still counts as empty.
-const PREFIX: &str = ".quorate-restore-";
+use crate::output;
 
 /// A new directory for this process alone. It is removed at the end, also by Ctrl-C.
 pub struct Scratch(pub PathBuf, #[expect(dead_code, reason = "only dropped")] Held);
@@ -26,7 +25,7 @@ struct Held {
 impl Scratch {
     /// Makes it in the data directory that a restore is about to fill, after checking that it may.
     pub fn in_data_dir(dir: &Path) -> Result<Scratch, Failure> {
-        data_dir::check_restore(dir)?;
+        reservation::check_restore(dir)?;
         let scratch = Scratch::in_directory(dir)?;
         remove_leftovers(dir);
         Ok(scratch)
@@ -64,7 +63,7 @@ impl Scratch {
         // In a container, process ids repeat.
         let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH);
         let (process, time) = (std::process::id(), since.unwrap_or_default().as_nanos());
-        let path = parent.join(format!("{PREFIX}{process}-{time}"));
+        let path = parent.join(format!("{SCRATCH}{process}-{time}"));
         fs::DirBuilder::new().mode(0o700).create(&path)?;
         let _lock = lock(&path).inspect_err(|_| remove(&path))?;
         let scratch = path.clone();
@@ -80,28 +79,6 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         remove(&self.0);
     }
-}
-
-/// The scratch directories in `parent`.
-pub fn leftovers(parent: &Path) -> io::Result<Vec<PathBuf>> {
-    let entries = match fs::read_dir(parent) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
-        entries => entries?,
-    };
-    let mut found = Vec::new();
-    for entry in entries {
-        let entry = entry?;
-        if entry.file_name().to_str().is_some_and(is_scratch) {
-            found.push(entry.path());
-        }
-    }
-    Ok(found)
-}
-
-/// Whether [`Scratch::create`] gives such names.
-fn is_scratch(name: &str) -> bool {
-    let numbers = name.strip_prefix(PREFIX);
-    numbers.is_some_and(|numbers| numbers.split('-').all(|number| number.parse::<u128>().is_ok()))
 }
 
 /// Frees the space of scratch directories whose processes were killed.

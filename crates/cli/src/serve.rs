@@ -13,15 +13,18 @@ use std::net::TcpListener;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate::rejoin::Cause;
-use quorate::{Handle, Joined, Membership, Owner, StartError, Transport};
+use quorate::{Handle, Membership, Owner};
+use quorate_dir::DirError;
+use quorate_dir::layout::Layout;
+use quorate_dir::layout::guard::try_guard_against_etcd;
+use quorate_dir::layout::new_member::has_remains;
+use quorate_dir::server::{DataDir, Prepared};
 use quorate_server::{
     API_VERSION, Address, ConsulPort, Hooks, KvMachine, Member, Port, ServerConfig, ServerOptions, Serves,
     ZooKeeperPort,
 };
 
 use crate::client::Failure;
-use crate::data_dir::{DataDirError, Layout};
 use crate::demo::partition::Partition;
 use crate::flags::{self, Action, FlagErrors, Program, Values};
 use crate::settings::Settings;
@@ -101,19 +104,17 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     let layout = Layout::of(dir)?;
     let node_dir = layout.node_dir(dir, values.program)?;
     let is_unfinished = quorate::is_unfinished(&node_dir);
-    if !is_unfinished && let Some(owner) = quorate::owner(&node_dir).map_err(DataDirError::Node)? {
+    if !is_unfinished && let Some(owner) = quorate::owner(&node_dir).map_err(DirError::Node)? {
         return Ok(Start::Member(owner));
     }
     let mut settings = settings_of(&values, false)?;
     let mut problems = Vec::new();
     if !is_unfinished {
-        let prepared = data_dir::prepare(layout, &values, &settings).and_then(|node_dir| {
-            if data_dir::has_remains(&node_dir) {
-                return Err(DataDirError::Occupied(node_dir));
-            }
-            Ok(())
+        let inspected = DataDir::inspect(dir, data_dir::flags(&values, false))?;
+        problems.extend(match data_dir::prepare(inspected, &values, &settings) {
+            Ok(it) => has_remains(&it.node_dir).then(|| DirError::Occupied(it.node_dir).into()),
+            Err(failure) => Some(failure),
         });
-        problems.extend(prepared.map_err(Failure::from).err());
     }
     settings.data_dir = node_dir;
     if settings.joins {
@@ -220,48 +221,23 @@ fn settings_of(values: &Values, returns: bool) -> Result<Settings, Failure> {
     })
 }
 
-/// Whether the data directory says who the members are.
-fn has_membership(layout: Layout, values: &Values) -> Result<bool, DataDirError> {
-    if layout == Layout::Etcd {
-        return Ok(values.program == Program::Etcd);
-    }
-    let node_dir = layout.node_dir(Path::new(values.get("data-dir")), values.program)?;
-    // A founder that waits for the others still needs its flags: they say who the others are.
-    Ok(quorate::owner(&node_dir)?.is_some() && !quorate::awaits_founding(&node_dir)?)
-}
-
 fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), Failure> {
-    let joins = values.get("initial-cluster-state") == "existing";
     let policy = rejoin::policy(values)?;
-    let is_volume_checked = data_dir::is_volume_checked()?;
-    let layout = data_dir::resume(Path::new(values.get("data-dir")), joins)?;
-    // The identity only completes the settings here. The supervisor judges the files, and names the remedies.
-    let is_loss = |error: &StartError| error.advice().cause == Cause::Damaged;
-    let (returns, is_damaged) = match has_membership(layout, values) {
-        Err(DataDirError::Node(error)) if is_loss(&error) => (true, true),
-        returns => (returns?, false),
-    };
+    let dir_flags = data_dir::flags(values, data_dir::is_volume_checked()?);
+    let dir = DataDir::resume(Path::new(values.get("data-dir")), dir_flags)?;
+    let returns = dir.has_membership;
     let mut settings = settings_of(values, returns)?;
     // Earlier releases cannot use a directory after its move to `member`, so a start that is bound to fail
     // must fail before that.
     let (peer_tls, client_tls) = certificates(&settings)?;
     let audit = audit::start(values)?;
-    if layout == Layout::Flat && values.program == Program::Etcd && listeners.is_empty() {
+    if dir.layout == Layout::Flat && values.program == Program::Etcd && listeners.is_empty() {
         unavailable_addresses(&settings).next().map_or(Ok(()), Err)?;
     }
-    let node_dir = if is_damaged && !values.rejoins() {
-        layout.node_dir(&settings.data_dir, values.program)?
-    } else {
-        data_dir::prepare(layout, values, &settings)?
-    };
-    // A member that joins, or that has run here before, bootstraps no empty cluster.
-    if is_volume_checked && layout == Layout::Empty && !joins && !data_dir::has_remains(&node_dir) {
-        data_dir::check_volume(&settings.data_dir)?;
-    }
-    let owner = match quorate::owner(&node_dir) {
-        Err(error) if is_loss(&error) => None,
-        owner => owner.map_err(DataDirError::Node)?,
-    };
+    let Prepared {
+        node_dir,
+        identity: owner,
+    } = data_dir::prepare(dir, values, &settings)?;
     if let Some(owner) = owner.as_ref().filter(|_| returns) {
         data_dir::reconcile(&node_dir, owner, values, &mut settings)?;
     }
@@ -290,12 +266,7 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
             stop.await;
             notify::tell("STOPPING=1");
         };
-        let process = Process {
-            may_bootstrap: !returns && !settings.joins,
-            values,
-            settings,
-            transport,
-        };
+        let process = Process { values, settings };
         let mut options = process.options();
         options.audit_log = audit.as_ref().map(quorate_server::AuditWriter::log);
         if let Err(exit) = quorate_server::supervise(config, options, policy, process, stop).await {
@@ -315,10 +286,6 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
 struct Process<'a> {
     values: &'a Values,
     settings: Settings,
-    /// `None`: plain TCP.
-    transport: Option<Arc<dyn Transport>>,
-    /// It is an initial member without data, and has not started yet.
-    may_bootstrap: bool,
 }
 
 impl Hooks for Process<'_> {
@@ -329,22 +296,13 @@ impl Hooks for Process<'_> {
         std::future::pending().await
     }
 
-    async fn objection(&mut self, joined: Option<&Joined>) -> Option<String> {
-        let bootstraps = std::mem::take(&mut self.may_bootstrap) && joined.is_none();
-        if bootstraps
-            && self.values.is_true("refuse-empty-start")
-            && let Err(failure) =
-                empty_start::check(&self.settings, self.values, self.transport.clone()).await
-        {
-            return Some(failure.message);
-        }
-        data_dir::restrict_permissions(&self.settings.data_dir);
-        None
+    async fn earlier_data(&mut self) -> Option<String> {
+        empty_start::check(&self.settings, self.values).await
     }
 
     async fn serving(&mut self, node: Handle<KvMachine>, ready: impl Future<Output = ()>) -> Infallible {
         // A new member has had no data until now.
-        data_dir::try_guard_against_etcd(Path::new(self.values.get("data-dir")));
+        try_guard_against_etcd(Path::new(self.values.get("data-dir")));
         warn_if_alone(&self.settings, &node.status().membership);
         let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
         notify::when_ready(ready, patience, notify::tell).await

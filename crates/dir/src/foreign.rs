@@ -7,28 +7,24 @@ use std::path::{Path, PathBuf};
 
 use quorate_env::fs;
 
-use super::identity;
 use crate::StartError;
-use crate::names::{FORMER_CLUSTER, KEPT, REPLACED, Role};
+use crate::names::{FORMER_CLUSTER, IDENTITY, KEPT, REPLACED, Role, SCRATCH};
 
 /// Directories that file systems and file servers create by themselves.
 const SYSTEMS: [&str; 4] = ["lost+found", ".snapshot", ".snapshots", ".zfs"];
-
-/// The prefix of scratch directories, in which a program keeps the input of [`found`](crate::found).
-const SCRATCH: &[u8] = b".quorate-restore-";
 
 /// The entries of `dir` that belong neither to a node nor to the system, sorted. Empty if a node was started
 /// there before, or if `dir` does not exist. Empty directories do not count: they may be mount points.
 /// Nor do scratch directories, whose names begin with `.quorate-restore-`.
 ///
 /// A program whose nodes need a directory of their own should refuse to start if there are any entries.
-/// [`start`](crate::start) refuses only if there are non-empty directories among them: an application may
+/// `start` refuses only if there are non-empty directories among them: an application may
 /// have put files there for its state machine.
 ///
 /// # Errors
 /// If the directory cannot be read.
 pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    if [identity::NAME, REPLACED, FORMER_CLUSTER, &format!("{KEPT}1")]
+    if [IDENTITY, REPLACED, FORMER_CLUSTER, &format!("{KEPT}1")]
         .iter()
         .any(|name| fs::exists(&dir.join(name)))
     {
@@ -40,7 +36,7 @@ pub fn foreign(dir: &Path) -> io::Result<Vec<PathBuf>> {
         names => {
             for name in names? {
                 let unfinished = Role::Early.includes(&name.to_string_lossy());
-                let scratch = name.as_encoded_bytes().starts_with(SCRATCH);
+                let scratch = name.as_encoded_bytes().starts_with(SCRATCH.as_bytes());
                 let path = dir.join(name);
                 if !unfinished && !scratch && !is_ignored(&path)? {
                     found.push(path);
@@ -124,6 +120,12 @@ mod tests {
             }
         }
         dir
+    }
+
+    #[test]
+    fn a_host_that_has_crashed_before_writing_its_identity_has_no_foreign_files() {
+        let dir = directory(&["LOCK", "quorate-groups"]);
+        assert_eq!(foreign(dir.path()).unwrap(), [""; 0].map(PathBuf::from));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 //! the second start on it also decides which member the node is: a list of members on a command line goes out
 //! of date when the membership changes.
 //!
-//! Each start is counted and draws a random number (a *nonce*). The file [`boots`](crate::data_dir::boots)
+//! Each start is counted and draws a random number (a *nonce*). The file [`boots`]
 //! records both, durably, before the node sends anything. The *incarnation* is another random number, drawn
 //! when the directory is founded. By all these, peers recognise the directory, or notice that it is a copy,
 //! see `quorate_node::known_peers`.
@@ -18,17 +18,15 @@ use std::path::{Path, PathBuf};
 
 use quorate_base::disk::{is_full, replace_file};
 use quorate_base::{Disk, LogId, NodeId};
-use quorate_env::fs;
 use quorate_node::handshake::Founding;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 
 use self::boots::Boots;
 use self::checksum::Checksum;
-use crate::{DirDisk, StartError, refused};
+use crate::names::{BOOTS, IDENTITY};
+use crate::{StartError, refused};
 
-/// The file's name.
-pub const NAME: &str = "identity";
 const STAGING: &str = "identity.new";
 const FORMAT: u32 = 2;
 
@@ -124,7 +122,7 @@ impl Identity {
             return Ok(None);
         };
         let found = Identity::decode(&bytes, dir)?;
-        let file = dir.join(boots::NAME);
+        let file = dir.join(BOOTS);
         let boots = Boots::load(disk, found.incarnation.0).map_err(|error| match error.kind() {
             io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof => lost(file, error),
             _ => cannot("read", file, error),
@@ -150,12 +148,12 @@ impl Identity {
         // The file of a later release is not corrupt, and its member must not be replaced.
         let unsupported = |why: String| {
             let error = io::Error::new(io::ErrorKind::Unsupported, why);
-            StartError::io(format!("read {}", dir.join(NAME).display()))(error)
+            StartError::io(format!("read {}", dir.join(IDENTITY).display()))(error)
         };
         let checksum = checksum::verify(bytes);
         let found: Identity = serde_json::from_slice(bytes).map_err(|error| match checksum {
             Checksum::Matches => unsupported(format!("it was written by a later release: {error}")),
-            Checksum::Absent | Checksum::Differs => lost(dir.join(NAME), error),
+            Checksum::Absent | Checksum::Differs => lost(dir.join(IDENTITY), error),
         })?;
         let lacks_checksum = match checksum {
             Checksum::Matches => false,
@@ -163,7 +161,7 @@ impl Identity {
             Checksum::Differs => {
                 let why =
                     "checksum mismatch. If you edited the file, delete its last line, which looks blank";
-                return Err(lost(dir.join(NAME), why));
+                return Err(lost(dir.join(IDENTITY), why));
             }
         };
         if found.format != FORMAT {
@@ -236,10 +234,10 @@ impl Identity {
         let cannot = |name: &str| StartError::io(format!("write {}", dir.join(name).display()));
         if before.is_none() {
             // This comes before the identity, which would count as damaged without it.
-            after.boots = Boots::make(disk, after.incarnation.0).map_err(cannot(boots::NAME))?;
+            after.boots = Boots::make(disk, after.incarnation.0).map_err(cannot(BOOTS))?;
         }
         if before.as_ref() != Some(&after) {
-            after.write(disk).map_err(cannot(NAME))?;
+            after.write(disk).map_err(cannot(IDENTITY))?;
         }
         Ok(after)
     }
@@ -440,18 +438,8 @@ impl Identity {
         let mut text = serde_json::to_vec_pretty(self)?;
         text.push(b'\n');
         text.extend(checksum::line(&text));
-        replace_file(disk, NAME, STAGING, &text)
+        replace_file(disk, IDENTITY, STAGING, &text)
     }
-}
-
-/// The identity in a directory, if there is one.
-pub fn identity_in(dir: &Path) -> Result<Option<Identity>, StartError> {
-    let cannot_open = || StartError::io(format!("open the data directory {}", dir.display()));
-    if !fs::try_exists(dir).map_err(cannot_open())? {
-        return Ok(None);
-    }
-    let disk = DirDisk::open(dir).map_err(cannot_open())?;
-    Identity::read(&disk, dir)
 }
 
 /// Whether the disk has lost the data that was to be read. File systems with checksums report every flipped bit this
@@ -475,8 +463,8 @@ fn cannot(what: &str, file: PathBuf, error: io::Error) -> StartError {
 }
 
 fn read_file(disk: &dyn Disk, dir: &Path) -> Result<Option<Vec<u8>>, StartError> {
-    let failed = |what: &'static str| move |error| cannot(what, dir.join(NAME), error);
-    let file = match disk.open(NAME, false) {
+    let failed = |what: &'static str| move |error| cannot(what, dir.join(IDENTITY), error);
+    let file = match disk.open(IDENTITY, false) {
         Ok(file) => file,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(failed("open")(error)),
@@ -621,17 +609,20 @@ mod tests {
         let members = [(1, "one:1"), (2, "two:1")].map(|(id, at)| (NodeId(id), vec![at.to_owned()]));
         identity.set_members(&members.into());
         identity.mark_founded(&disk).unwrap();
-        let written = std::fs::read_to_string(dir.path().join(NAME)).unwrap();
+        let written = std::fs::read_to_string(dir.path().join(IDENTITY)).unwrap();
         let released = include_str!("../tests/fixtures/identity-v2");
         assert_eq!(written.trim_end(), released.trim_end());
         assert_eq!(checksum::verify(written.as_bytes()), Checksum::Matches);
 
         // After a rollback, the next start adds the checksum again.
-        std::fs::write(dir.path().join(NAME), released).unwrap();
+        std::fs::write(dir.path().join(IDENTITY), released).unwrap();
         start(&disk, &first).unwrap();
-        assert_eq!(std::fs::read_to_string(dir.path().join(NAME)).unwrap(), written);
+        assert_eq!(
+            std::fs::read_to_string(dir.path().join(IDENTITY)).unwrap(),
+            written
+        );
 
-        std::fs::write(dir.path().join(NAME), written.replace("two:1", "two:3")).unwrap();
+        std::fs::write(dir.path().join(IDENTITY), written.replace("two:1", "two:3")).unwrap();
         let error = start(&disk, &first).unwrap_err();
         assert!(
             error.is_corruption() && error.to_string().contains("checksum mismatch"),
@@ -643,7 +634,7 @@ mod tests {
     fn the_directory_of_another_group_is_left_alone() {
         let (dir, disk) = disk();
         start(&disk, &claim(7, 1)).unwrap();
-        let path = dir.path().join(NAME);
+        let path = dir.path().join(IDENTITY);
         let plain = std::fs::read_to_string(&path).unwrap();
         let tagged = |group: &str| {
             plain.trim_end().replace(
@@ -663,7 +654,7 @@ mod tests {
     fn the_file_of_a_later_release_is_not_corrupt() {
         let (dir, disk) = disk();
         start(&disk, &claim(7, 1)).unwrap();
-        let path = dir.path().join(NAME);
+        let path = dir.path().join(IDENTITY);
         let plain = std::fs::read_to_string(&path).unwrap();
         for later in ["\"format\": 3,", "\"format\": 3, \"new\": true,"] {
             let mut text = plain.trim_end().replace("\"format\": 2,", later).into_bytes();
@@ -732,10 +723,10 @@ mod tests {
             r#"{"format":3,"cluster":"7","member":"1","name":"","log":"0","founded":true}"#,
             r#"{"format":2,"cluster":"7","member":"1","name":"","log":"0","founded":true}"#,
         ] {
-            std::fs::write(dir.path().join(NAME), text).unwrap();
+            std::fs::write(dir.path().join(IDENTITY), text).unwrap();
             let error = start(&disk, &claim(7, 1)).unwrap_err();
             assert!(matches!(error, StartError::Identity { .. }), "{text:?}: {error}");
-            assert_eq!(std::fs::read_to_string(dir.path().join(NAME)).unwrap(), text);
+            assert_eq!(std::fs::read_to_string(dir.path().join(IDENTITY)).unwrap(), text);
         }
     }
 }

@@ -7,9 +7,7 @@ use std::path::Path;
 use quorate_base::Disk;
 
 use crate::StartError;
-
-/// This empty file marks a directory with many groups. It is created before `identity`.
-const MARKER: &str = "quorate-groups";
+use crate::names::GROUPS;
 
 /// From this feature level on, a host sets this bit in the level that its handshakes show. Earlier releases only ask
 /// whether a peer's level is high enough.
@@ -48,23 +46,23 @@ impl Kind {
 
     /// The kind of an existing directory.
     pub fn of(disk: &dyn Disk, dir: &Path) -> Result<Kind, StartError> {
-        match disk.open(MARKER, false) {
+        match disk.open(GROUPS, false) {
             Ok(_) => Ok(Kind::ManyGroups),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Kind::OneGroup),
-            Err(error) => Err(StartError::io(format!("open {}", dir.join(MARKER).display()))(
+            Err(error) => Err(StartError::io(format!("open {}", dir.join(GROUPS).display()))(
                 error,
             )),
         }
     }
 
-    /// Checks that the directory is of this kind, or makes it so if it `is_new`.
+    /// Checks that the directory is of this kind, or makes it so if it `is_new`. The marker is created before `identity`.
     pub fn claim(self, disk: &dyn Disk, dir: &Path, is_new: bool) -> Result<(), StartError> {
-        let failed = || StartError::io(format!("open {}", dir.join(MARKER).display()));
+        let failed = || StartError::io(format!("open {}", dir.join(GROUPS).display()));
         let is_marked = Kind::of(disk, dir)? == Kind::ManyGroups;
         let why = match (self, is_marked) {
             (Kind::OneGroup, false) | (Kind::ManyGroups, true) => return Ok(()),
             (Kind::ManyGroups, false) if is_new => {
-                let created = disk.open(MARKER, true).and_then(|file| file.sync());
+                let created = disk.open(GROUPS, true).and_then(|file| file.sync());
                 return created.and_then(|()| disk.sync_dir()).map_err(failed());
             }
             (Kind::ManyGroups, false) => "it belongs to a single group, and `start_groups` cannot open it",

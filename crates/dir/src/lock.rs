@@ -7,9 +7,8 @@ use std::sync::Arc;
 use quorate_base::Disk;
 use quorate_env::fs::{self, Lock};
 
+use crate::names::LOCK;
 use crate::{DirDisk, StartError, foreign};
-
-const NAME: &str = "LOCK";
 
 /// Holds the lock until dropped.
 #[derive(Debug)]
@@ -22,7 +21,7 @@ impl DirLock {
     /// another program.
     pub fn take(dir: &Path) -> Result<DirLock, StartError> {
         foreign::refuse(dir)?;
-        let path = dir.join(NAME);
+        let path = dir.join(LOCK);
         match fs::lock(&path).map_err(StartError::io(format!("lock {}", path.display())))? {
             Lock::Busy(holder) => Err(StartError::Locked {
                 dir: dir.to_owned(),
@@ -61,7 +60,7 @@ mod tests {
     #[test]
     fn a_lock_file_that_cannot_be_written_locks_all_the_same() {
         let dir = TempDir::new();
-        std::os::unix::fs::symlink("/dev/full", dir.path().join(NAME)).unwrap();
+        std::os::unix::fs::symlink("/dev/full", dir.path().join(LOCK)).unwrap();
         let _lock = DirLock::take(dir.path()).unwrap();
         let second = DirLock::take(dir.path());
         assert!(matches!(second, Err(StartError::Locked { .. })), "{second:?}");

@@ -14,6 +14,7 @@ use crate::StartError;
 use crate::displaced::state::StateDisk;
 use crate::identity::Identity;
 use crate::kind::Kind;
+use crate::names::IDENTITY;
 
 /// Opens or creates the log. After a recovery it also appends the first entry of the new
 /// cluster, if that is missing.
@@ -92,10 +93,9 @@ pub fn open_log_with(
             records.into_iter().for_each(|record| log.record(record));
         }
     }
-    identity.mark_founded(&**disk).map_err(StartError::io(format!(
-        "write {}",
-        dir.join("identity").display()
-    )))?;
+    identity
+        .mark_founded(&**disk)
+        .map_err(StartError::io(format!("write {}", dir.join(IDENTITY).display())))?;
     Ok((wal, log))
 }
 

@@ -12,7 +12,7 @@ use std::ffi::OsString;
 use std::fmt::Debug;
 use std::io;
 use std::panic::{RefUnwindSafe, UnwindSafe};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_base::{Disk, DiskFile};
@@ -21,10 +21,16 @@ use quorate_base::{Disk, DiskFile};
 pub type FileId = (u64, u64);
 
 /// What a path leads to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Metadata {
     /// Whether it is a directory.
     pub is_dir: bool,
+    /// Whether it is a regular file.
+    pub is_file: bool,
+    /// Whether it is a symbolic link. Only [`symlink_metadata`] reports one.
+    pub is_link: bool,
+    /// Its length in bytes.
+    pub len: u64,
     /// The bytes that it takes on the disk.
     pub allocated: u64,
     /// Its identity.
@@ -47,16 +53,20 @@ pub trait File: DiskFile {
     fn id(&self) -> io::Result<FileId>;
 }
 
+/// A lock, which is held until this is dropped or the process ends.
+pub type Held = Box<dyn Debug + Send + Sync + UnwindSafe + RefUnwindSafe>;
+
 /// The result of an attempt to lock a file.
 #[derive(Debug)]
 pub enum Lock {
-    /// The lock is held until this is dropped, or the process ends.
-    Taken(Box<dyn Debug + Send + Sync + UnwindSafe + RefUnwindSafe>),
+    /// This process has it.
+    Taken(Held),
     /// Another holder has it, which the text describes.
     Busy(String),
 }
 
-/// The operations on paths. The functions of this module document them.
+/// The operations on paths. The functions of this module document them. The provided methods suit a file system
+/// without links and permissions, which one process uses at a time.
 #[allow(missing_docs)]
 pub trait FileSystem {
     fn open_dir(&self, path: &Path) -> io::Result<Box<dyn Directory>>;
@@ -65,10 +75,20 @@ pub trait FileSystem {
     fn read(&self, path: &Path, limit: u64) -> io::Result<Vec<u8>>;
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
     fn remove_file(&self, path: &Path) -> io::Result<()>;
+    fn remove_dir(&self, path: &Path) -> io::Result<()>;
     fn remove_dir_all(&self, path: &Path) -> io::Result<()>;
     fn sync_dir(&self, path: &Path) -> io::Result<()>;
     fn free_space(&self, path: &Path) -> io::Result<u64>;
     fn lock(&self, path: &Path) -> io::Result<Lock>;
+    fn lock_dir(&self, _dir: &Path) -> io::Result<Held> {
+        Ok(Box::new(()))
+    }
+    fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        Ok(path.to_owned())
+    }
+    fn check_writable(&self, _path: &Path) -> io::Result<()> {
+        Ok(())
+    }
 }
 
 fn with<T>(operation: impl FnOnce(&dyn FileSystem) -> T) -> T {
@@ -105,7 +125,6 @@ pub fn exists(path: &Path) -> bool {
 }
 
 /// Like [`exists`], but a failed lookup is an error. Use this where a missing file permits a deletion.
-#[doc(hidden)]
 pub fn try_exists(path: &Path) -> io::Result<bool> {
     match metadata(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
@@ -116,6 +135,21 @@ pub fn try_exists(path: &Path) -> io::Result<bool> {
 /// See [`Path::is_dir`].
 pub fn is_dir(path: &Path) -> bool {
     metadata(path).is_ok_and(|metadata| metadata.is_dir)
+}
+
+/// See [`Path::is_file`].
+pub fn is_file(path: &Path) -> bool {
+    metadata(path).is_ok_and(|metadata| metadata.is_file)
+}
+
+/// See [`Path::canonicalize`].
+pub fn canonicalize(path: &Path) -> io::Result<PathBuf> {
+    with(|fs| fs.canonicalize(path))
+}
+
+/// Fails if this process lacks the permission to change a file or a directory.
+pub fn check_writable(path: &Path) -> io::Result<()> {
+    with(|fs| fs.check_writable(path))
 }
 
 /// The content of a file.
@@ -138,6 +172,11 @@ pub fn remove_file(path: &Path) -> io::Result<()> {
     with(|fs| fs.remove_file(path))
 }
 
+/// Removes an empty directory.
+pub fn remove_dir(path: &Path) -> io::Result<()> {
+    with(|fs| fs.remove_dir(path))
+}
+
 /// Removes a directory and its content, one entry at a time.
 pub fn remove_dir_all(path: &Path) -> io::Result<()> {
     with(|fs| fs.remove_dir_all(path))
@@ -156,4 +195,9 @@ pub fn free_space(path: &Path) -> io::Result<u64> {
 /// Takes the advisory lock on a file without waiting. The file is created if it is absent, and stays.
 pub fn lock(path: &Path) -> io::Result<Lock> {
     with(|fs| fs.lock(path))
+}
+
+/// Takes the advisory lock on a directory itself, and waits for it if necessary.
+pub fn lock_dir(dir: &Path) -> io::Result<Held> {
+    with(|fs| fs.lock_dir(dir))
 }

@@ -115,11 +115,7 @@ impl FileSystem for Machine {
         Ok(Vec::new())
     }
     fn metadata(&self, path: &Path, _: bool) -> io::Result<Metadata> {
-        self.read(path, 0).map(|_| Metadata {
-            is_dir: false,
-            allocated: 0,
-            id: (0, 0),
-        })
+        self.read(path, 0).map(|_| Metadata::default())
     }
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         self.files.lock().unwrap().take(path).ok_or(ErrorKind::NotFound)?;
@@ -135,6 +131,9 @@ impl FileSystem for Machine {
         Err(ErrorKind::Unsupported.into())
     }
     fn rename(&self, _: &Path, _: &Path) -> io::Result<()> {
+        Err(ErrorKind::Unsupported.into())
+    }
+    fn remove_dir(&self, _: &Path) -> io::Result<()> {
         Err(ErrorKind::Unsupported.into())
     }
     fn remove_dir_all(&self, _: &Path) -> io::Result<()> {

@@ -1,7 +1,7 @@
-//! How a process without usable data gets a place in the cluster: the decisions and their messages, without I/O.
+//! How a process without usable data gets a place in the cluster: the leader's decision and the messages, without I/O.
 //!
-//! Before its node starts, such a process (the *applicant*) listens at its peer address and surveys the members.
-//! [`Applicant::next_step`] decides from their replies. To get an ID it asks the leader, which connects to the
+//! Before its node starts, such a process (the *applicant*) listens at its peer address and surveys the members. Its
+//! [supervisor](crate::supervisor) decides from their replies. To get an ID it asks the leader, which connects to the
 //! address that the membership has for it and decides with [`judge`].
 //!
 //! | Rule | Where |
@@ -9,22 +9,13 @@
 //! | An ID that may have voted or acknowledged is replaced, by an ordinary membership change | [`judge`] |
 //! | Only a place that the cluster has for the address is given out | [`place_of`] |
 //! | The applicant is the process at that address, and the member is not running elsewhere | [`judge`] |
-//! | Data of another history is never displaced | [`Applicant::next_step`] |
 //! | Replacements are rate-limited | [`judge`], [`recent_replacements`] |
-//! | A cluster is bootstrapped only if every initial member is empty | [`Applicant::next_step`] |
-//! | The loss of a majority is reported, and never repaired | [`Outage`], [`should_recover`] |
 
-mod applicant;
-mod files;
 mod ids;
 mod leader;
 mod message;
-mod outage;
 
-pub use applicant::{Obstacle, Step};
-pub use files::Files;
 pub use ids::{LIMIT_PERIOD, is_replacement, is_successor, keep_places, recent_replacements};
 pub(crate) use ids::{describe, hash};
 pub use leader::{Denial, Evidence, Grant, judge, place_of};
 pub use message::{Applicant, Data, Question, Reply, View};
-pub use outage::{Outage, newer_log, should_recover};

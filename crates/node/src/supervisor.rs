@@ -3,21 +3,31 @@
 //! Before each start, the runner in `quorate::rejoin` inspects the data directory and creates a [`Supervisor`]. It then
 //! surveys the peers and carries out the resulting [`Action`], until one starts the node or ends the process. While the
 //! node runs, [`Running`] judges the surveys. When it has ended, [`Cause::is_retried`] says whether to begin again.
+//!
+//! | Rule | Where |
+//! | --- | --- |
+//! | Data of another history is never displaced | `find_place` |
+//! | A cluster is bootstrapped only if every initial member is empty | `bootstrap` |
+//! | A cluster that has had data does not begin again empty | [`Supervisor::may_start_empty`] |
+//! | The loss of a majority is reported, and never repaired | [`Outage`], [`should_recover`] |
 
 mod cause;
 mod fork;
+mod outage;
+mod place;
 mod remedy;
 mod running;
 mod wording;
 
+use std::collections::BTreeSet;
+use std::time::Duration;
+
 use quorate_base::{LogId, NodeId};
 
-use crate::rejoin::{
-    Applicant, Data, Denial, Obstacle, Reply, Step, View, describe, is_successor, newer_log, place_of,
-    should_recover,
-};
+use crate::rejoin::{Applicant, Data, Denial, Reply, View, describe, is_successor, place_of};
 
 pub use cause::Cause;
+pub use outage::{Outage, newer_log, should_recover};
 pub use remedy::Remedy;
 pub use running::{Running, successor_mark};
 pub use wording::{Advice, Fault, REPLACED, Wording, describe as describe_cause};
@@ -40,9 +50,22 @@ pub struct Source {
     pub can_start: bool,
 }
 
+/// How long a process waits for members that it does not know to connect. Members retry within 1.5 s.
+pub const LISTEN: Duration = Duration::from_secs(2);
+
+/// What a process knows about members that connect to it, which its settings need not list.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Visitors {
+    /// It has listened for less than [`LISTEN`].
+    pub may_still_connect: bool,
+    /// One has connected since the survey began.
+    pub has_unsurveyed: bool,
+    /// One has had a leader, but its certificate does not show that it belongs to this cluster.
+    pub has_unverified: bool,
+}
+
 /// What the runner does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Action {
     /// Start the node as configured.
     Start,
@@ -62,7 +85,13 @@ pub enum Action {
     Verify,
     /// Record that the directory's cluster has a successor, and inspect it again.
     Retire,
+    /// Wait until a member connects or [`LISTEN`] has passed, and survey again.
+    Listen,
+    /// Survey again at once.
+    SurveyAgain,
     /// Survey again after a pause.
+    Pause,
+    /// Report the cause, and survey again after a pause.
     Wait(Cause),
     /// End the process.
     Refuse(Cause),
@@ -70,7 +99,6 @@ pub enum Action {
 
 /// Decides how a member starts.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Supervisor {
     /// The directory and the settings, as the peers are told.
     pub applicant: Applicant,
@@ -84,6 +112,8 @@ pub struct Supervisor {
     pub source: Option<Source>,
     /// [`Action::Verify`] is possible, and has not been carried out.
     pub can_verify: bool,
+    /// The runner updates this before each decision.
+    pub visitors: Visitors,
     has_read_log: bool,
     /// See [`Supervisor::defers_to_rival`].
     deferrals: Option<u32>,
@@ -148,12 +178,30 @@ impl Supervisor {
     pub fn ends_survey(&self, view: &View) -> bool {
         view.leads
             && (self.applicant.data != Data::Intact
-                || (view.cluster == self.applicant.cluster && !self.is_stranger(view)))
+                || (view.cluster == self.applicant.cluster && self.conflict_with(view).is_none()))
     }
 
-    fn is_stranger(&self, view: &View) -> bool {
-        view.cluster == self.applicant.cluster
-            && self.applicant.history.relation_to(&view.history).is_conflict()
+    /// The replies without those of a cluster that has the same IDs and another history.
+    fn related(&self, replies: &[Reply]) -> Vec<Reply> {
+        let is_related = |reply: &&Reply| reply.view().is_none_or(|view| self.conflict_with(view).is_none());
+        replies.iter().filter(is_related).cloned().collect()
+    }
+
+    /// Whether an initial member without data may start although the cluster has had data before, as a backup shows. It
+    /// may if a majority runs and lists it: it is then late, or its peers will reject it. Fewer members prove nothing,
+    /// since they may be empty too, and wait for this one to bootstrap the cluster.
+    pub fn may_start_empty(&self, replies: &[Reply]) -> bool {
+        let own = &self.applicant;
+        let lists_it = |view: &&View| {
+            view.config.is_voter(own.id) && place_of(&view.config, &own.addresses) == Ok(own.id)
+        };
+        let running = replies.iter().filter_map(Reply::view).filter(lists_it);
+        let running = BTreeSet::from_iter(running.map(|view| view.member));
+        running
+            .intersection(&own.founders)
+            .filter(|id| **id != own.id)
+            .count()
+            > own.founders.len() / 2
     }
 
     /// Decides from the replies to one survey.
@@ -186,15 +234,14 @@ impl Supervisor {
 
     /// Decides after the leader has denied a request for an ID.
     pub fn denied(&self, denial: Denial) -> Action {
-        self.blocked(Obstacle::Denied(denial), &[])
+        self.blocked(Cause::Denied(denial))
     }
 
     fn choose(&mut self, replies: &[Reply]) -> Action {
-        // A cluster with the same IDs and another history must not make a recovery seem unnecessary.
-        let mut related = replies.to_vec();
-        related.retain(|reply| !reply.view().is_some_and(|view| self.is_stranger(view)));
         // This comes first, since the others give up the recovery once its source runs.
         if let Some(source) = &self.source {
+            // A cluster of another history must not make the recovery seem unnecessary.
+            let mut related = self.related(replies);
             let action = source.decide(&related);
             self.source.take_if(|_| action == Action::DeclineRecovery);
             if let Action::Wait(cause @ Cause::NewerLog { .. }) = action {
@@ -206,25 +253,17 @@ impl Supervisor {
         if self.loss == Some(Cause::Superseded) && !self.is_automatic() {
             return Action::Refuse(Cause::Superseded);
         }
-        match self.applicant.next_step(replies) {
-            Step::Start if self.defers_to_rival(replies) => Action::Wait(Cause::AwaitsSource),
-            Step::Start => self.start(&related),
-            // The data may be at a member that is not an initial one.
-            Step::Bootstrap | Step::Wait(Obstacle::Unconfirmed(_)) if self.request.is_some() => {
-                Action::Wait(Cause::AwaitsSource)
-            }
-            Step::Bootstrap => Action::Bootstrap,
-            Step::Join(at, id) => Action::Join(at, id),
-            Step::Ask(at) => Action::Rejoin(at),
-            // If it only waited, a restart while the successor is down would resume the former cluster.
-            Step::Wait(_) if self.meets_successor(replies) => Action::Retire,
-            Step::Wait(obstacle) => self.blocked(obstacle, replies),
+        if self.applicant.data == Data::Intact && !self.applicant.is_superseded(replies) {
+            self.start(replies)
+        } else {
+            self.find_place(replies)
         }
     }
 
-    /// Whether to wait for the named source, which is about to start with another recovery of the same cluster. Whichever
-    /// starts second joins the first, but two that both run are strangers. They may name each other, so the wait is
-    /// limited to a number of surveys, which differs between them.
+    /// Whether to wait for a rival. After an operator has recovered one cluster twice, from two members, both have a cluster
+    /// of their own. The one that starts second joins the first, but if both start at once, they reject each other. So this
+    /// member lets the one that the request names go first. Their requests may name each other, so the wait ends after a
+    /// number of surveys, which differs between the two.
     fn defers_to_rival(&mut self, replies: &[Reply]) -> bool {
         let own = &self.applicant;
         if let Some(request) = self.request.as_ref().filter(|it| it.cluster != own.cluster)
@@ -241,19 +280,12 @@ impl Supervisor {
         left > Some(0)
     }
 
-    fn meets_successor(&self, replies: &[Reply]) -> bool {
-        let own = &self.applicant;
-        let mark = successor_mark(own.cluster, own.history.id());
-        own.data == Data::Intact
-            && replies
-                .iter()
-                .filter_map(Reply::view)
-                .any(|view| view.config.removed.contains(&mark))
-    }
-
     /// Nothing in the replies keeps the member from starting, but a recovery may.
     fn start(&mut self, replies: &[Reply]) -> Action {
-        let own = &self.applicant;
+        if self.defers_to_rival(replies) {
+            return Action::Wait(Cause::AwaitsSource);
+        }
+        let (own, replies) = (&self.applicant, &self.related(replies));
         // The cluster may have been recovered from a member that was added later, and that only the log knows.
         // Reading it takes time, and is not needed while the cluster has a leader.
         let is_own_leader = |view: &View| view.leads && view.cluster == own.cluster;
@@ -261,17 +293,20 @@ impl Supervisor {
             self.has_read_log = true;
             return Action::ReadLog;
         }
-        let holds_back =
-            |it: &&Request| own.awaits_recovery && own.holds_back_for(&it.source, it.cluster, replies);
-        let Some(request) = self.request.as_ref().filter(holds_back) else {
+        let Some(request) = self
+            .request
+            .as_ref()
+            .filter(|it| self.holds_back_for(it, replies))
+        else {
             return Action::Start;
         };
         match waiting(replies).find(|other| other.name == request.source) {
-            // It has nothing to recover from.
+            // The source has nothing to recover from.
             Some(source) if source.last == LogId::ZERO && source.data != Data::Intact => {
-                self.blocked(Obstacle::NoLeader, replies)
+                self.blocked(self.outage(replies))
             }
-            // It defers to a newer log, which is of no use beside a damaged state.
+            // The source waits because this member's log is newer. If this member's state is damaged, nobody can recover
+            // from that log, and both would wait forever.
             Some(source) if source.last < own.last && self.can_verify => {
                 self.can_verify = false;
                 Action::Verify
@@ -280,32 +315,15 @@ impl Supervisor {
         }
     }
 
-    fn blocked(&self, obstacle: Obstacle, replies: &[Reply]) -> Action {
-        let waits = self.applicant.waits_out(&obstacle);
+    /// Whether this member must hold back for the requested recovery. The request has lapsed if its source or a quorum runs
+    /// in the cluster that it names.
+    fn holds_back_for(&self, request: &Request, replies: &[Reply]) -> bool {
         let own = &self.applicant;
-        let differs = |reply: &Reply| match reply {
-            Reply::Waiting(other) => (other.cluster, &other.founders) != (own.cluster, &own.founders),
-            Reply::Member(view) => (view.cluster, &view.config.voters) != (own.cluster, &own.founders),
-            _ => false,
+        let is_source = |view: &View| {
+            view.cluster == request.cluster && describe(&view.config, view.member).name == request.source
         };
-        // Only a cluster can have given that member its ID, so there is none to bootstrap.
-        let has_joined = |view: &View| view.config.voters.is_empty() && !own.founders.contains(&view.member);
-        let outage = || fork::explain_outage(&[replies, &[Reply::Waiting(own.clone())]].concat());
-        let cause = match obstacle {
-            Obstacle::Unconfirmed(_) if replies.iter().filter_map(Reply::view).any(has_joined) => outage(),
-            Obstacle::Unconfirmed(_) if replies.iter().any(differs) => Cause::SettingsDiffer,
-            Obstacle::Unconfirmed(missing) => Cause::Unconfirmed(missing),
-            Obstacle::NoLeader => outage(),
-            Obstacle::NotReplaced => Cause::NotReplaced,
-            Obstacle::Removed => Cause::Removed,
-            Obstacle::Denied(denial) => Cause::Denied(denial),
-            Obstacle::OtherHistory(relation) => Cause::OtherHistory(relation),
-        };
-        if waits {
-            Action::Wait(cause)
-        } else {
-            Action::Refuse(cause)
-        }
+        let is_declined = replies.iter().filter_map(Reply::view).any(is_source);
+        own.awaits_recovery && own.cluster == request.cluster && !is_declined && Outage::of(replies).is_some()
     }
 }
 

@@ -398,22 +398,24 @@ fn an_idle_cluster_is_compared_under_a_leader_of_the_previous_release() {
 
 #[test]
 fn a_rejoining_member_waits_beside_a_cluster_of_another_history() {
-    use quorate_node::rejoin::{Applicant, Data, Obstacle, Reply, Step, View};
+    use quorate_node::rejoin::{Data, Reply, View};
+    use quorate_node::supervisor::{Action, Cause, Supervisor};
     let mut members = Members::new(3, |_| {});
     let survivor = members.fork(true);
     let successor = members.cluster.leader().unwrap();
-    let (mut applicant, mut view) = (Applicant::default(), View::default());
-    (applicant.data, applicant.limit) = (Data::Unusable, Some(3));
+    let (mut supervisor, mut view) = (Supervisor::default(), View::default());
+    supervisor.loss = Some(Cause::Damaged);
+    (supervisor.applicant.data, supervisor.applicant.limit) = (Data::Unusable, Some(3));
     (view.has_served, view.leads) = (true, true);
     view.history = members.saved[&successor].history.clone();
     let replies = [Reply::Member(view)];
-    applicant.history = members.saved[&survivor].history.clone();
+    supervisor.applicant.history = members.saved[&survivor].history.clone();
     assert_eq!(
-        applicant.next_step(&replies),
-        Step::Wait(Obstacle::OtherHistory(Relation::Forked))
+        supervisor.decide(&replies),
+        Action::Wait(Cause::OtherHistory(Relation::Forked))
     );
-    applicant.history = members.saved[&successor].history.clone();
-    assert_eq!(applicant.next_step(&replies), Step::Ask(0));
+    supervisor.applicant.history = members.saved[&successor].history.clone();
+    assert_eq!(supervisor.decide(&replies), Action::Rejoin(0));
 }
 
 #[test]

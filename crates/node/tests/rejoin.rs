@@ -4,8 +4,9 @@ mod supervisor;
 
 use quorate_base::{LogId, NodeId};
 use quorate_node::About;
-use quorate_node::handshake::{ANSWER_HEAD, FEATURE_LEVEL, Hello, Welcome};
+use quorate_node::handshake::{ANSWER_HEAD, FEATURE_LEVEL, Hello};
 use quorate_node::rejoin::*;
+use quorate_node::supervisor::{Action, Cause, Outage, Visitors, should_recover};
 use quorate_raft::{Change, Membership, Promote};
 
 const CLUSTER: u64 = 7;
@@ -61,6 +62,10 @@ fn follower(n: u64, config: Membership) -> View {
 
 fn leader(n: u64, config: Membership) -> View {
     changed(follower(n, config), |view| view.leads = true)
+}
+
+fn action(applicant: &Applicant, replies: &[Reply]) -> Action {
+    supervisor::decide(supervisor::supervisor(applicant.clone(), None), replies)
 }
 
 fn confirmed(applicant: Applicant, now: u32) -> Evidence {
@@ -130,47 +135,59 @@ fn the_limit_is_counted_in_the_membership_for_each_address() {
 fn a_cluster_is_bootstrapped_only_if_every_initial_member_is_empty() {
     let step = |third: Option<Reply>| {
         let replies: Vec<Reply> = [Reply::Waiting(empty(2))].into_iter().chain(third).collect();
-        empty(1).next_step(&replies)
+        action(&empty(1), &replies)
     };
     let waiting = |change: fn(&mut Applicant)| Some(Reply::Waiting(changed(empty(3), change)));
     let started = changed(follower(3, three()), |view| view.has_served = false);
-    assert_eq!(step(waiting(|_| {})), Step::Bootstrap);
-    assert_eq!(step(Some(Reply::Member(started.clone()))), Step::Bootstrap);
-    for third in [
-        None,
-        waiting(|other| other.cluster += 1),
-        waiting(|other| other.founders.clear()),
-        waiting(|other| other.id = NodeId(2)),
-        Some(Reply::Member(changed(started, |view| view.knows_asker = true))),
+    assert_eq!(step(waiting(|_| {})), Action::Bootstrap);
+    assert_eq!(step(Some(Reply::Member(started.clone()))), Action::Bootstrap);
+    let unconfirmed = || Cause::Unconfirmed([NodeId(3)].into());
+    for (third, cause) in [
+        (None, unconfirmed()),
+        (waiting(|other| other.cluster += 1), Cause::SettingsDiffer),
+        (waiting(|other| other.founders.clear()), Cause::SettingsDiffer),
+        (waiting(|other| other.id = NodeId(2)), unconfirmed()),
+        (
+            Some(Reply::Member(changed(started, |view| view.knows_asker = true))),
+            unconfirmed(),
+        ),
     ] {
-        assert_eq!(step(third), Step::Wait(Obstacle::Unconfirmed([NodeId(3)].into())));
+        assert_eq!(step(third), Action::Wait(cause));
     }
     for third in [
         waiting(|other| other.data = Data::Unusable),
         Some(Reply::Member(follower(3, three()))),
     ] {
-        assert_eq!(step(third), Step::Wait(Obstacle::NoLeader));
+        assert!(matches!(step(third), Action::Wait(Cause::NoQuorum(_))));
     }
 }
 
 #[test]
-fn an_earlier_release_replaces_nobody_and_admits_added_members() {
-    let step = |config| {
-        let (cluster, member) = (CLUSTER, NodeId(1));
-        empty(3).next_step(&[Reply::Member(
-            Welcome {
-                cluster,
-                member,
-                config,
-            }
-            .into(),
-        )])
+fn a_bootstrap_waits_for_members_that_only_their_connections_make_known() {
+    let replies = [Reply::Waiting(empty(2)), Reply::Waiting(empty(3))];
+    let action = |change: fn(&mut Visitors)| {
+        changed(supervisor::supervisor(empty(1), None), |it| {
+            change(&mut it.visitors)
+        })
+        .decide(&replies)
     };
-    assert_eq!(step(three()), Step::Wait(Obstacle::NotReplaced));
-    assert_eq!(
-        step(added(&without(3), 9, 3, Promote::WhenCaughtUp)),
-        Step::Join(0, NodeId(9))
+    assert_eq!(action(|_| {}), Action::Bootstrap);
+    assert_eq!(action(|it| it.may_still_connect = true), Action::Listen);
+    assert_eq!(action(|it| it.has_unsurveyed = true), Action::SurveyAgain);
+    assert_eq!(action(|it| it.has_unverified = true), Action::Pause);
+}
+
+#[test]
+fn beside_earlier_data_only_a_running_majority_lets_a_member_start_empty() {
+    let may_start = |replies: &[Reply]| supervisor::supervisor(empty(3), None).may_start_empty(replies);
+    let running = |n| Reply::Member(follower(n, three()));
+    assert!(may_start(&[running(1), running(2)]));
+    assert!(
+        !may_start(&[running(1), running(1)]),
+        "one member has two addresses"
     );
+    assert!(!may_start(&[running(1), Reply::Waiting(empty(2))]));
+    assert!(!may_start(&[running(1), Reply::Member(follower(2, without(3)))]));
 }
 
 #[test]
@@ -180,27 +197,27 @@ fn without_a_limit_only_an_added_place_is_taken() {
         let views = configs
             .iter()
             .map(|config| Reply::Member(follower(1, config.clone())));
-        applicant.next_step(&views.collect::<Vec<_>>())
+        action(applicant, &views.collect::<Vec<_>>())
     };
     let readded = added(&without(3), 9, 3, Promote::WhenCaughtUp);
-    assert_eq!(step(&manual(3), &[]), Step::Start);
-    assert_eq!(step(&manual(3), &[three()]), Step::Start, "it may be late");
-    assert_eq!(step(&manual(3), &[without(3)]), Step::Wait(Obstacle::Removed));
-    assert_eq!(step(&manual(3), &[three(), readded]), Step::Join(1, NodeId(9)));
+    assert_eq!(step(&manual(3), &[]), Action::Start);
+    assert_eq!(step(&manual(3), &[three()]), Action::Start, "it may be late");
+    assert_eq!(step(&manual(3), &[without(3)]), Action::Refuse(Cause::Removed));
+    assert_eq!(step(&manual(3), &[three(), readded]), Action::Join(1, NodeId(9)));
     let lagging = added(&without(3), 9, 3, Promote::WhenCaughtUp);
     let promoted = lagging.after(&[Change::Promote(NodeId(9))]).unwrap();
     assert_eq!(
         step(&manual(3), &[lagging, promoted]),
-        Step::Wait(Obstacle::NotReplaced)
+        Action::Refuse(Cause::NotReplaced)
     );
     let fourth = changed(manual(4), |applicant| {
         applicant.cluster += 1;
         applicant.founders.insert(NodeId(4));
     });
-    let not_added = Step::Wait(Obstacle::Denied(Denial::NotMember));
+    let not_added = Action::Refuse(Cause::Denied(Denial::NotMember));
     assert_eq!(step(&fourth, &[three()]), not_added);
     let other_token = changed(fourth, |applicant| applicant.founders = [NodeId(4)].into());
-    assert_eq!(step(&other_token, &[three()]), Step::Start);
+    assert_eq!(step(&other_token, &[three()]), Action::Start);
 }
 
 #[test]
@@ -215,21 +232,21 @@ fn data_is_given_up_only_for_a_recovered_cluster_and_only_without_a_leader() {
     let intact = changed(empty(2), |applicant| applicant.data = Data::Intact);
     let former = |view: fn(u64, Membership) -> View| Reply::Member(view(3, three()));
     assert_eq!(
-        intact.next_step(&[former(follower), recovered(config.clone())]),
-        Step::Ask(1)
+        action(&intact, &[former(follower), recovered(config.clone())]),
+        Action::Rejoin(1)
     );
     assert_eq!(
-        intact.next_step(&[former(leader), recovered(config.clone())]),
-        Step::Start
+        action(&intact, &[former(leader), recovered(config.clone())]),
+        Action::Start
     );
-    assert_eq!(intact.next_step(&[recovered(alone.clone())]), Step::Start);
+    assert_eq!(action(&intact, &[recovered(alone.clone())]), Action::Start);
     assert_eq!(
-        intact.next_step(&[recovered(added(&alone, 9, 2, voter))]),
-        Step::Ask(0)
+        action(&intact, &[recovered(added(&alone, 9, 2, voter))]),
+        Action::Rejoin(0)
     );
     assert_eq!(
-        empty(2).next_step(&[former(leader), recovered(config)]),
-        Step::Ask(1)
+        action(&empty(2), &[former(leader), recovered(config)]),
+        Action::Rejoin(1)
     );
 }
 

@@ -150,9 +150,10 @@ pub use host::executor::Executor;
 pub use host::log_damage::{LogDamage, LogRepairs};
 pub use lifecycle::builder::Builder;
 pub use lifecycle::found::{found, is_unfinished};
-pub use lifecycle::{backup, pending, recover, rejoin, salvage};
+pub use lifecycle::{backup, recover, rejoin, salvage};
 pub use membership::{Member, MemberChange, Membership};
 pub use quorate_dir::foreign::foreign;
+pub use quorate_dir::inspect::awaits_bootstrap as awaits_founding;
 #[doc(hidden)]
 pub use quorate_dir::names as files;
 pub use quorate_dir::{DirDisk, StartError};
@@ -171,9 +172,7 @@ pub use host::priority::{at_low_priority, lower_thread_priority};
 #[doc(hidden)]
 pub use host::wakers::{wake_after_work, when_woken};
 pub use lifecycle::join::{JoinError, Joined, join, join_over};
-pub use lifecycle::start::{
-    Owner, Resources, Running, awaits_founding, owner, rename_owner, start, start_with,
-};
+pub use lifecycle::start::{Owner, Resources, Running, owner, rename_owner, start, start_with};
 pub use metrics::{BUCKETS, Counter, Gauge, Histogram, HistogramReading, Metrics, PeerMetrics};
 pub use prometheus::MetricsText;
 pub use quorate_base::{

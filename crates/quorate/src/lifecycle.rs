@@ -4,7 +4,6 @@ pub mod backup;
 pub(crate) mod builder;
 pub(crate) mod found;
 pub(crate) mod join;
-pub mod pending;
 pub mod recover;
 pub mod rejoin;
 pub mod salvage;

@@ -22,6 +22,11 @@ pub trait Hooks {
         std::future::pending()
     }
 
+    /// See [`Service::earlier_data`].
+    fn earlier_data(&mut self) -> impl Future<Output = Option<String>> {
+        async { None }
+    }
+
     /// Runs before each start. See [`Service::objection`].
     fn objection(&mut self, _joined: Option<&Joined>) -> impl Future<Output = Option<String>> {
         async { None }
@@ -115,6 +120,10 @@ impl<H: Hooks> Service for Supervised<H> {
         };
         probes.close().await;
         Ok(admitted)
+    }
+
+    async fn earlier_data(&mut self) -> Option<String> {
+        self.hooks.earlier_data().await
     }
 
     async fn objection(&mut self, joined: Option<&Joined>) -> Option<String> {

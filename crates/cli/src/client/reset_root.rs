@@ -32,7 +32,7 @@ pub struct Args {
 pub fn run(args: &Args) -> Result<(), Failure> {
     let dir = data_dir::node_dir(&args.data_dir)?;
     if quorate::owner(&dir)
-        .map_err(data_dir::DataDirError::Node)?
+        .map_err(quorate_dir::DirError::Node)?
         .is_none()
     {
         let shown = output::readable(args.data_dir.as_os_str().as_encoded_bytes());

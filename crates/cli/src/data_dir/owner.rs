@@ -5,10 +5,13 @@
 
 use std::path::Path;
 
+use quorate::Membership;
 use quorate::recover::RecoverError;
-use quorate::{Membership, Owner};
+use quorate_dir::DirError;
+use quorate_dir::identity::Identity;
+use quorate_dir::names::PEERS;
 
-use super::DataDirError;
+use crate::client::Failure;
 use crate::flags::{Program, Values};
 use crate::settings::Settings;
 
@@ -18,12 +21,12 @@ const UNNAMED: &str = "default";
 /// Takes the token from the directory and records a new name there, where the flags allow that.
 pub fn reconcile(
     node_dir: &Path,
-    owner: &Owner,
+    owner: &Identity,
     values: &Values,
     settings: &mut Settings,
-) -> Result<(), DataDirError> {
+) -> Result<(), Failure> {
     let as_etcd = values.program == Program::Etcd;
-    if let Some(token) = owner.token.as_ref().filter(|token| **token != settings.token) {
+    if let Some(token) = owner.token().filter(|token| *token != settings.token) {
         let is_given = values.is_set("initial-cluster-token");
         if is_given && !as_etcd {
             return Ok(());
@@ -35,13 +38,16 @@ pub fn reconcile(
                 "--initial-cluster-token is ignored because this member already has data"
             );
         }
-        settings.token.clone_from(token);
+        token.clone_into(&mut settings.token);
     }
     check_not_alone(node_dir, owner, values, settings)?;
-    if owner.name == settings.name {
+    if owner.name() == settings.name {
         return Ok(());
     }
-    let is_listed = settings.members.values().any(|member| member.name == owner.name);
+    let is_listed = settings
+        .members
+        .values()
+        .any(|member| member.name == owner.name());
     let is_alone = settings.members.len() == 1;
     let is_forced = values.is_true("force-new-cluster");
     // If the flags list the recorded name, this is the directory of another member. That is a mistake, unless
@@ -50,14 +56,14 @@ pub fn reconcile(
         is_forced || (!is_listed && membership_allows(node_dir, owner, &settings.name)?)
     } else {
         // The Debian service is named after its host. The ID shows that these flags have created the directory.
-        let has_same_flags = owner.id == settings.id && !values.is_set("initial-cluster");
-        is_alone && (owner.name == UNNAMED || has_same_flags)
+        let has_same_flags = owner.member() == settings.id && !values.is_set("initial-cluster");
+        is_alone && (owner.name() == UNNAMED || has_same_flags)
     };
     if !may_rename {
         return Ok(());
     }
-    quorate::rename_owner(node_dir, &settings.name)?;
-    tracing::warn!(from = owner.name, to = settings.name, "renamed this member");
+    quorate::rename_owner(node_dir, &settings.name).map_err(DirError::Node)?;
+    tracing::warn!(from = owner.name(), to = settings.name, "renamed this member");
     Ok(())
 }
 
@@ -65,24 +71,29 @@ pub fn reconcile(
 /// served that under the flags of a common cluster, their clients would write to different stores.
 fn check_not_alone(
     node_dir: &Path,
-    owner: &Owner,
+    owner: &Identity,
     values: &Values,
     settings: &Settings,
-) -> Result<(), DataDirError> {
+) -> Result<(), Failure> {
     // An equal ID shows that the directory was made for this peer URL, as by an import that others are to join.
     if settings.members.len() == 1
         || settings.joins
-        || owner.id == settings.id
+        || owner.member() == settings.id
         || values.is_true("force-new-cluster")
     {
         return Ok(());
     }
     // A member that has met a peer need not read its log twice.
-    if node_dir.join("peers").exists() {
+    if node_dir.join(PEERS).exists() {
         return Ok(());
     }
     match quorate_server::recover::inspect(node_dir) {
-        Ok((remains, _)) if !has_had_peers(&remains.membership) => Err(DataDirError::Alone),
+        Ok((remains, _)) if !has_had_peers(&remains.membership) => Err(Failure::refused(
+            "--initial-cluster lists other members, but the data directory belongs to a cluster that has only ever had \
+             this member. To form one cluster, start all members with empty data directories, or restore each with \
+             --name and --initial-cluster. To keep this data, start only this member with \
+             --initial-cluster-state=existing, and add the others with `quorate member add`",
+        )),
         // The start reports or repairs a directory that cannot be read.
         _ => Ok(()),
     }
@@ -97,15 +108,18 @@ pub fn has_had_peers(membership: &Membership) -> bool {
 }
 
 /// Whether the stored membership rules out that this is the volume of another member, mounted by mistake.
-fn membership_allows(node_dir: &Path, owner: &Owner, name: &str) -> Result<bool, DataDirError> {
+fn membership_allows(node_dir: &Path, owner: &Identity, name: &str) -> Result<bool, Failure> {
     let members = match quorate_server::recover::inspect(node_dir) {
         Ok((remains, _)) => remains.membership.members,
         // No membership is stored yet.
-        Err(RecoverError::Nothing | RecoverError::NeverJoined(_)) => return Ok(owner.name == UNNAMED),
-        Err(error) => return Err(DataDirError::Membership(error)),
+        Err(RecoverError::Nothing | RecoverError::NeverJoined(_)) => return Ok(owner.name() == UNNAMED),
+        Err(error) => {
+            let why = format!("cannot read the membership to check the new --name: {error}");
+            return Err(Failure::refused(why));
+        }
     };
-    let mut others = members.iter().filter(|(id, _)| **id != owner.id);
-    if owner.name == UNNAMED {
+    let mut others = members.iter().filter(|(id, _)| **id != owner.member());
+    if owner.name() == UNNAMED {
         Ok(others.all(|(_, member)| member.name != name))
     } else {
         Ok(others.next().is_none())

@@ -6,9 +6,9 @@ use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use quorate::files::{KEPT_SEGMENT, SPARE_SEGMENT, is_held_segment, is_segment};
 use quorate::{DirDisk, Disk, Index, LogId, Owner, StateMachine};
 use quorate_base::disk::is_full;
+use quorate_dir::names::{KEPT_SEGMENT, LOCK, SPARE_SEGMENT, STORE, is_held_segment, is_segment};
 use quorate_kv::{Kv, Options, ReadView, ScrubPosition, StoreSalvage};
 use quorate_node::entry::{Content, Entry};
 use quorate_node::salvage::{Salvage, Salvaged};
@@ -19,8 +19,6 @@ use rustix::fs::{FlockOperation, flock};
 use crate::client::Failure;
 use crate::debug_log::{ReadOnly, describe_encoded};
 use crate::output::{readable, shell_word};
-
-const STORE: &str = "store";
 
 /// The last state of the data.
 pub(super) struct Source {
@@ -222,7 +220,7 @@ impl Log {
 
 /// Keeps a member from starting on the directory while it is read, and fails if one runs there.
 fn lock(dir: &Path) -> io::Result<Option<File>> {
-    let Ok(file) = File::open(dir.join("LOCK")) else {
+    let Ok(file) = File::open(dir.join(LOCK)) else {
         return Ok(None);
     };
     match flock(&file, FlockOperation::NonBlockingLockShared) {

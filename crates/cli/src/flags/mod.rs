@@ -17,12 +17,13 @@ mod yaml;
 use std::collections::BTreeMap;
 use std::path::Path;
 
+pub use quorate_dir::layout::Program;
+use quorate_dir::layout::default::{Elsewhere, find_elsewhere};
+
 pub use errors::FlagErrors;
 pub use help::help;
 pub use renamed::gate_value;
 use table::{Flag, TABLE};
-
-use crate::data_dir::{Elsewhere, find_elsewhere};
 
 /// Where a value came from. Messages name the flag accordingly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,16 +45,6 @@ impl Origin {
             Origin::File => format!("{flag} (in the configuration file)"),
         }
     }
-}
-
-/// The name under which the program runs. It decides some defaults, and what the program prints.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub enum Program {
-    /// `quorate serve`, with defaults of its own.
-    #[default]
-    Quorate,
-    /// `etcd`, through a link of that name: etcd's data directory, quota, version line and log.
-    Etcd,
 }
 
 /// What the command line asks for.

@@ -6,18 +6,13 @@ use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{JoinError, Joined, Transport};
 use quorate_server::backup::archive::{Archive, Place, redact, timelines_of_cluster};
-use quorate_server::peer_address;
-use tokio::task::JoinSet;
 
-use crate::client::Failure;
 use crate::flags::Values;
 use crate::output::shell_word;
-use crate::settings::{self, Settings};
+use crate::settings::Settings;
 
 /// A member must not wait forever for a backup location that hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -51,20 +46,17 @@ enum Refusal {
     Unchecked(String),
 }
 
-/// Checks that an initial member without data may start.
-pub(super) async fn check(
-    settings: &Settings,
-    values: &Values,
-    transport: Option<Arc<dyn Transport>>,
-) -> Result<(), Failure> {
-    let Some(backup) = &settings.backup else {
-        return Ok(());
-    };
+/// Why an initial member without data must not bootstrap a cluster, if the backup says so.
+pub(super) async fn check(settings: &Settings, values: &Values) -> Option<String> {
+    let backup = settings
+        .backup
+        .as_ref()
+        .filter(|_| values.is_true("refuse-empty-start"))?;
     let url = values.get("backup-to");
     let (data_dir, is_strict) = (settings.data_dir.clone(), values.is_set("refuse-empty-start"));
     let is_new = move |path: &Path| is_new(path, &data_dir, is_strict);
     let refusal = match timelines(&backup.place, settings.cluster_id, is_new).await {
-        Ok(timelines) if timelines.is_empty() => return Ok(()),
+        Ok(timelines) if timelines.is_empty() => return None,
         Ok(timelines) => Refusal::Saved {
             dir: values.get("data-dir").to_owned(),
             location: shell_word(&redact(url)).to_string(),
@@ -72,46 +64,7 @@ pub(super) async fn check(
         },
         Err(refusal) => refusal,
     };
-    // If the cluster is running, this is a late initial member, or one whose peers will reject it for having
-    // lost its data. They are asked after the backup, which they may have begun a moment ago.
-    if is_majority_running(settings, transport).await {
-        return Ok(());
-    }
-    Err(Failure::refused(refusal.to_string()))
-}
-
-/// Fewer members prove nothing: they may be empty too, and wait for this one to bootstrap the cluster.
-async fn is_majority_running(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> bool {
-    let mut asking = JoinSet::new();
-    for (_, member) in settings.members.iter().filter(|(id, _)| **id != settings.id) {
-        let (other, own, transport) = (peer_addresses(member), own_addresses(settings), transport.clone());
-        asking.spawn(async move { ask_members(&other, &own, transport).await });
-    }
-    let answers = asking.join_all().await;
-    let lists_this_member = |answer: &&_| **answer == Err(JoinError::Votes(settings.id));
-    answers.iter().filter(lists_this_member).count() > settings.members.len() / 2
-}
-
-fn peer_addresses(member: &settings::Member) -> Vec<String> {
-    let urls = member.peer_urls.iter();
-    urls.map(|url| peer_address(&url.to_string())).collect()
-}
-
-/// Asks some members for this member's id and the cluster's members.
-async fn ask_members(
-    others: &[String],
-    own: &[String],
-    transport: Option<Arc<dyn Transport>>,
-) -> Result<Joined, JoinError> {
-    match transport {
-        Some(transport) => quorate::join_over(transport, others, own).await,
-        None => quorate::join(others, own).await,
-    }
-}
-
-fn own_addresses(settings: &Settings) -> Vec<String> {
-    let own = settings.members.get(&settings.id);
-    own.map(peer_addresses).unwrap_or_default()
+    Some(refusal.to_string())
 }
 
 async fn timelines(

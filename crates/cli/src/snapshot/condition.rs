@@ -2,8 +2,10 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_dir::DirError;
+use quorate_dir::operation::reservation::check_restore;
+
 use crate::client::Failure;
-use crate::data_dir::{DataDirError, check_restore};
 use crate::output;
 
 const HEADING: &str = "For init containers, which run at every start";
@@ -32,7 +34,7 @@ impl Condition {
         let reason = match (exists, self.only_if.is_some()) {
             (false, true) => format!("{file} does not exist"),
             (true, false) => format!("{file} exists"),
-            _ if matches!(check_restore(dir), Err(DataDirError::Occupied(_))) => {
+            _ if matches!(check_restore(dir), Err(DirError::Occupied(_))) => {
                 format!("{} already has a member's data", dir.display())
             }
             _ => return Ok(true),

@@ -11,6 +11,8 @@ mod zookeeper;
 use std::path::Path;
 
 use quorate_backup::migrate::{DownloadError, Downloaded, receive_best_snapshot};
+use quorate_dir::layout::Layout;
+use quorate_dir::operation::reservation;
 use quorate_server::ServerConfig;
 use quorate_server::backup::{Bump, Restored, Snapshot, SnapshotError, Summary};
 
@@ -18,7 +20,6 @@ use crate::args::{Form, WriteOut};
 use crate::client::etcdctl::text;
 use crate::client::progress::{Done, Progress};
 use crate::client::{Cluster, Failure};
-use crate::data_dir::{self, Layout, pending};
 use crate::flags::{Program, Values};
 use crate::migrate::preflight::open_import;
 use crate::program_name::{runs_as_etcd_tool, runs_as_etcdctl};
@@ -196,7 +197,7 @@ fn restore(args: RestoreArgs) -> Result<(), Failure> {
     if !args.condition.holds(&dir)? {
         return Ok(());
     }
-    pending::mark(&dir)?;
+    reservation::mark(&dir)?;
     let file = args.key.local(&args.file, || Scratch::in_data_dir(&dir))?;
     if args.wal_dir.is_some() {
         eprintln!("quorate: --wal-dir has no effect: the write-ahead log is stored in the data directory");
@@ -227,8 +228,8 @@ pub fn report_bump(bump: Bump) {
 /// `quorate import`
 pub fn import(args: ImportArgs) -> Result<(), Failure> {
     let dir = args.member.data_dir();
-    let directory = pending::mark(&dir)
-        .and_then(|()| data_dir::check_restore(&dir))
+    let directory = reservation::mark(&dir)
+        .and_then(|()| reservation::check_restore(&dir))
         .err();
     let flags = config_of(&args.member).err();
     let of_member = flags.into_iter().chain(directory.map(Failure::from));
@@ -248,7 +249,7 @@ fn make(
 ) -> Result<Restored, Failure> {
     let refused = |error: SnapshotError| Failure::refused(error.to_string());
     let mut source = source.map_err(refused)?;
-    data_dir::check_restore(&member.data_dir())?;
+    reservation::check_restore(&member.data_dir())?;
     show_progress(&mut source);
     let made = source.restore(&config_of(member)?, bump).map_err(refused)?;
     for warning in source.warnings() {
@@ -305,8 +306,8 @@ fn print_next_steps(
     more_flags: &str,
 ) -> Result<(), Failure> {
     let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
-    pending::unmark(&data_dir);
-    data_dir::guard_against_etcd(&data_dir)?;
+    reservation::unmark(&data_dir);
+    quorate_dir::layout::guard::guard_against_etcd(&data_dir)?;
     let (shown, data_dir) = (readable(&data_dir), data_dir.display());
     let state = format!("{shown} now has revision {}", made.revision);
     let identity = format!("(member {id:x} of cluster {:x}).", made.cluster);

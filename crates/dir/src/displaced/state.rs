@@ -32,14 +32,16 @@ use quorate_node::history::HistoryFile;
 
 use super::placeholders::{self, Placeholders};
 use crate::flush::{Flush, flush, flush_disputed};
-use crate::names::{Owner, SET_ASIDE, SPARE_SEGMENT, is_held_segment, is_segment, prefix, split_owner};
+use crate::names::{
+    Owner, SET_ASIDE, SPARE_SEGMENT, STORE, is_held_segment, is_segment, prefix, split_owner,
+};
 use crate::seal::{Origin, Sealer, View};
 use crate::{StartError, dispute};
 
 /// The names of one kind of state.
-struct Names {
+pub(crate) struct Names {
     current: &'static str,
-    old: &'static str,
+    pub old: &'static str,
     spare: &'static str,
     /// Where [`StateMachine::rebuild`] leaves the damaged state.
     damaged: &'static str,
@@ -49,9 +51,9 @@ struct Names {
 
 const CHECKPOINT: &str = "checkpoint";
 
-const STATES: [Names; 2] = [
+pub(crate) const STATES: [Names; 2] = [
     Names {
-        current: "store",
+        current: STORE,
         old: "store.displaced",
         spare: "store.spare",
         damaged: "store.corrupt",
@@ -273,7 +275,7 @@ impl StateDisk {
             Outgoing::State(_) if has(&disk.list()?, names.current) => {
                 self.rename_durably(names.current, names.old)?;
             }
-            // Only a rejoin fills an empty spare.
+            // The empty spare that follows is a place for the state of a former ID, and a replica never has one.
             _ if self.is_replica() => {}
             _ => match disk.open(names.spare, true) {
                 Err(error) if !is_full(&error) => return Err(error),

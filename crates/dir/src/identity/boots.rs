@@ -1,5 +1,5 @@
 //! The `boots` file: how often a data directory has been started, and the random number (*nonce*) of each of
-//! the last starts. [`identity`](crate::data_dir::identity) explains their purpose.
+//! the last starts. [`identity`](crate::identity) explains their purpose.
 //!
 //! Every start writes the file, even on a full disk. So it gets its full length when it is created, and is
 //! overwritten in place: two slots in turn, each in its own disk block. A slot that a crash left half written
@@ -15,8 +15,8 @@ use quorate_base::disk::replace_file;
 use quorate_base::{Disk, DiskFile};
 use quorate_node::handshake::MAX_NONCES;
 
-/// The file's name.
-pub const NAME: &str = "boots";
+use crate::names::BOOTS;
+
 const STAGING: &str = "boots.new";
 const MAGIC: [u8; 8] = *b"quoboots";
 const SLOT: usize = 4096;
@@ -34,7 +34,7 @@ pub struct Boots {
 impl Boots {
     /// Creates the file, with no starts yet.
     pub fn make(disk: &dyn Disk, incarnation: u64) -> io::Result<Boots> {
-        replace_file(disk, NAME, STAGING, &[0; 2 * SLOT])?;
+        replace_file(disk, BOOTS, STAGING, &[0; 2 * SLOT])?;
         Ok(Boots {
             incarnation,
             ..Boots::default()
@@ -44,7 +44,7 @@ impl Boots {
     /// Reads the file. After a recovery it may still have starts of the former incarnation, which do not
     /// count.
     pub fn load(disk: &dyn Disk, incarnation: u64) -> io::Result<Boots> {
-        let file = disk.open(NAME, false)?;
+        let file = disk.open(BOOTS, false)?;
         let slots = [Boots::read(&*file, 0)?, Boots::read(&*file, SLOT)?];
         let latest = slots
             .into_iter()
@@ -74,7 +74,7 @@ impl Boots {
         } else {
             SLOT as u64
         };
-        let file = disk.open(NAME, false)?;
+        let file = disk.open(BOOTS, false)?;
         file.write_at(at, &self.encode())?;
         file.sync()
     }
@@ -139,7 +139,7 @@ mod tests {
         let disk = DirDisk::open(dir.path()).unwrap();
         assert_eq!(Boots::load(&disk, 7).unwrap_err().kind(), io::ErrorKind::NotFound);
         Boots::make(&disk, 7).unwrap();
-        let len = std::fs::metadata(dir.path().join(NAME)).unwrap().len();
+        let len = std::fs::metadata(dir.path().join(BOOTS)).unwrap().len();
         for boot in 1..=40 {
             let mut boots = Boots::load(&disk, 7).unwrap();
             boots.begin(&disk, 100 + boot).unwrap();
@@ -148,7 +148,7 @@ mod tests {
             let expected: Vec<u64> = (101 + boot - kept..=100 + boot).collect();
             assert_eq!((boots.boot(), boots.nonces()), (boot, &expected[..]));
         }
-        let after = std::fs::metadata(dir.path().join(NAME)).unwrap().len();
+        let after = std::fs::metadata(dir.path().join(BOOTS)).unwrap().len();
         assert_eq!(after, len, "it has its full length from the beginning");
         assert_eq!(Boots::load(&disk, 8).unwrap().boot(), 0, "another incarnation");
     }
@@ -161,7 +161,7 @@ mod tests {
         before.begin(&disk, 101).unwrap();
         let mut after = before.clone();
         after.begin(&disk, 102).unwrap();
-        let path = dir.path().join(NAME);
+        let path = dir.path().join(BOOTS);
         let whole = std::fs::read(&path).unwrap();
         let len = after.encode().iter().rposition(|byte| *byte != 0).unwrap() + 1;
         for byte in 0..len {

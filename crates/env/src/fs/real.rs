@@ -4,12 +4,12 @@ use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::CWD;
+use rustix::fs::{Access, CWD, FlockOperation, access, flock};
 
 use super::directory::{OpenDirectory, STAT_BLOCK};
-use super::{Directory, FileSystem, Lock, Metadata, release};
+use super::{Directory, FileSystem, Held, Lock, Metadata, release};
 
 pub(super) struct RealFileSystem;
 
@@ -33,6 +33,9 @@ impl FileSystem for RealFileSystem {
         };
         Ok(Metadata {
             is_dir: metadata.is_dir(),
+            is_file: metadata.is_file(),
+            is_link: metadata.is_symlink(),
+            len: metadata.len(),
             allocated: metadata.blocks() * STAT_BLOCK,
             id: (metadata.dev(), metadata.ino()),
         })
@@ -52,6 +55,10 @@ impl FileSystem for RealFileSystem {
         release::after(CWD, path, || fs::remove_file(path))
     }
 
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        fs::remove_dir(path)
+    }
+
     fn remove_dir_all(&self, path: &Path) -> io::Result<()> {
         fs::remove_dir_all(path)
     }
@@ -67,5 +74,19 @@ impl FileSystem for RealFileSystem {
 
     fn lock(&self, path: &Path) -> io::Result<Lock> {
         super::lock::take(path)
+    }
+
+    fn lock_dir(&self, dir: &Path) -> io::Result<Held> {
+        let dir = File::open(dir)?;
+        rustix::io::retry_on_intr(|| flock(&dir, FlockOperation::LockExclusive))?;
+        Ok(Box::new(dir))
+    }
+
+    fn canonicalize(&self, path: &Path) -> io::Result<PathBuf> {
+        fs::canonicalize(path)
+    }
+
+    fn check_writable(&self, path: &Path) -> io::Result<()> {
+        Ok(access(path, Access::WRITE_OK)?)
     }
 }

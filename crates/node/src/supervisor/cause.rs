@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use quorate_base::NodeId;
 
-use super::Remedy;
+use super::{Outage, Remedy};
 use crate::history::Relation;
-use crate::rejoin::{Denial, Outage};
+use crate::rejoin::Denial;
 
 /// Why a member does not serve.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -3,9 +3,9 @@
 
 use quorate_base::LogId;
 
-use super::Cause;
+use super::{Cause, Outage};
 use crate::history::{History, Relation};
-use crate::rejoin::{Data, Outage, Reply, describe};
+use crate::rejoin::{Data, Reply, describe};
 
 struct Log<'a> {
     name: String,

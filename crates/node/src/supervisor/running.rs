@@ -3,9 +3,9 @@
 use quorate_base::{LogId, NodeId};
 use quorate_raft::quorum::has_quorum;
 
-use super::{Cause, fork};
+use super::{Cause, Outage, fork};
 use crate::history::Relation;
-use crate::rejoin::{Applicant, Outage, Reply, View, hash};
+use crate::rejoin::{Applicant, Reply, View, hash};
 
 /// The ID that a recovered cluster lists among its removed members, as the proof that it succeeds the cluster with this
 /// ID and history ID. Clusters with the same settings share the former, so that alone must not stop one. Later
@@ -16,7 +16,6 @@ pub fn successor_mark(cluster: u64, history: Option<u64>) -> NodeId {
 
 /// A member whose node runs.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Running {
     /// What it tells its peers.
     pub view: View,

@@ -2,9 +2,9 @@
 
 use quorate_base::NodeId;
 
-use super::{Cause, Remedy};
+use super::{Cause, Outage, Remedy};
 use crate::history::Relation;
-use crate::rejoin::{Denial, Outage};
+use crate::rejoin::Denial;
 
 /// The subdirectory of the data directory that has the data of the member's former ID.
 pub const REPLACED: &str = "quorate-replaced";

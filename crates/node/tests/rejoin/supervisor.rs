@@ -1,10 +1,10 @@
 //! The supervisor's decisions, and the advice for each state in which a member does not serve.
 
-use quorate_node::supervisor::{Action, Cause, Remedy, Request, Running, Source, Supervisor, successor_mark};
+use quorate_node::supervisor::{Remedy, Request, Running, Source, Supervisor, successor_mark};
 
 use super::*;
 
-fn supervisor(applicant: Applicant, source: Option<&str>) -> Supervisor {
+pub fn supervisor(applicant: Applicant, source: Option<&str>) -> Supervisor {
     let mut supervisor = Supervisor::default();
     supervisor.loss = (applicant.data == Data::Unusable).then_some(Cause::Damaged);
     supervisor.request = source.map(|name| Request {
@@ -16,7 +16,7 @@ fn supervisor(applicant: Applicant, source: Option<&str>) -> Supervisor {
 }
 
 /// The first action that needs more than the log.
-fn decide(mut supervisor: Supervisor, replies: &[Reply]) -> Action {
+pub fn decide(mut supervisor: Supervisor, replies: &[Reply]) -> Action {
     let mut actions = std::iter::repeat_with(|| supervisor.decide(replies)).take(3);
     actions
         .find(|it| !matches!(it, Action::ReadLog | Action::DeclineRecovery))

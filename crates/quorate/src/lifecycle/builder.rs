@@ -9,7 +9,8 @@ use std::time::Duration;
 
 use quorate_base::{Disk, GroupId, NodeId, Shrink, StateMachine};
 use quorate_dir::StartError;
-use quorate_dir::identity::{Identity, identity_in};
+use quorate_dir::identity::Identity;
+use quorate_dir::inspect::identity_in;
 use quorate_dir::kind::Kind;
 use quorate_net::Transport;
 #[cfg(feature = "tls")]

@@ -1,8 +1,6 @@
 //! Makes the data directory of a founder whose cluster begins with a given state, for example that of a
 //! backup.
 
-mod created;
-
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -10,26 +8,23 @@ use std::sync::Arc;
 use quorate_base::{Disk, Index, LogId, Term};
 use quorate_dir::foreign::foreign;
 use quorate_dir::identity::{Claim, Identity};
+use quorate_dir::inspect::inspect;
+use quorate_dir::kind::Kind;
 use quorate_dir::lock::open_directory;
+use quorate_dir::operation::restore::RecordingDisk;
+use quorate_dir::operation::{Operation, reservation};
 use quorate_dir::{StartError, mixed, random};
-use quorate_env::fs;
 use quorate_node::begun;
 use quorate_node::history::{HISTORY_LEVEL, HistoryFile};
 use quorate_wal::Wal;
 
-use super::pending;
 use crate::config::Config;
 use crate::lifecycle::start::opened::{addresses, founding};
-use created::RecordingDisk;
-pub(crate) use created::is_restore_file;
-
-/// This file marks a directory that [`found`] has not completed.
-const UNFINISHED: &str = "quorate-unfinished";
 
 /// Whether [`found`] has begun to make this directory and has not completed it: it still runs, or was
 /// interrupted. No node starts on such a directory.
 pub fn is_unfinished(dir: &Path) -> bool {
-    fs::exists(&dir.join(UNFINISHED))
+    Operation::Restore.is_unfinished(dir)
 }
 
 /// The given state counts as the effect of this entry, or of a later one. So the log begins after it, and a
@@ -38,20 +33,6 @@ const FIRST: LogId = LogId {
     term: Term(1),
     index: Index(1),
 };
-
-/// Refuses a directory that is not complete.
-pub(crate) fn check_complete(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
-    let files = disk
-        .list()
-        .map_err(StartError::io(format!("read {}", dir.display())))?;
-    match files.iter().any(|file| file == UNFINISHED) {
-        false => Ok(()),
-        true => Err(StartError::Boot {
-            dir: dir.to_owned(),
-            why: "a restore into this directory did not finish: run the restore again".into(),
-        }),
-    }
-}
 
 /// Prepares [`Config::data_dir`] for a member of a new cluster that begins with a state, and returns the
 /// cluster's id. Do so for every founder, with the same members and the same state, before any of them
@@ -66,7 +47,7 @@ pub(crate) fn check_complete(disk: &dyn Disk, dir: &Path) -> Result<(), StartErr
 /// those that it wrote by other means.
 ///
 /// # Errors
-/// If the directory is in use or not empty (see [`pending::accepts`]), or cannot be written.
+/// If the directory is in use or not empty, or cannot be written.
 pub fn found(
     mut config: Config,
     fill: impl FnOnce(Arc<dyn Disk>, LogId) -> io::Result<(LogId, u64)>,
@@ -79,13 +60,18 @@ pub fn found(
     let used =
         |what: &str| cannot("bootstrap a cluster in")(io::Error::new(io::ErrorKind::AlreadyExists, what));
     // This comes before the lock, which would leave its file in a directory of another program.
-    if !is_unfinished(&dir) && !pending::accepts(&dir, &foreign(&dir).map_err(cannot("read"))?) {
+    if !is_unfinished(&dir) && !reservation::accepts(&dir, &foreign(&dir).map_err(cannot("read"))?) {
         return Err(used("it is not empty"));
     }
     let (disk, _lock) = open_directory(&dir)?;
-    if !is_unfinished(&dir) && Identity::read(&*disk, &dir)?.is_some() {
+    if !is_unfinished(&dir)
+        && inspect(&*disk, &dir, &Operation::BLOCKING)?
+            .into_identity(&dir)?
+            .is_some()
+    {
         return Err(used("it already contains a member's data"));
     }
+    Kind::OneGroup.claim(&*disk, &dir, false)?;
     let disk: Arc<dyn Disk> = Arc::new(RecordingDisk::begin(disk).map_err(cannot("write to"))?);
     let (at, state) = fill(disk.clone(), FIRST).map_err(StartError::Machine)?;
     if config.token.is_some() {
@@ -120,8 +106,7 @@ pub fn found(
     identity
         .complete(&*disk)
         .map_err(cannot("write the identity file in"))?;
-    let removed = disk.remove(UNFINISHED).and_then(|()| disk.sync_dir());
-    removed.map_err(cannot("write to"))?;
+    Operation::Restore.finish(&*disk).map_err(cannot("write to"))?;
     Ok(config.cluster)
 }
 

@@ -50,14 +50,14 @@ use quorate_dir::kind::Kind;
 use quorate_dir::lock::open_directory;
 use quorate_dir::log::{open_log, unusable};
 use quorate_dir::names::SPARE_SEGMENT;
-use quorate_dir::{StartError, former_witness, history, places, random};
+use quorate_dir::operation::Operation;
+use quorate_dir::{StartError, former_witness, history, inspect, places, random};
 use quorate_env::fs;
 use quorate_node::event::MachineOp;
 use quorate_node::{NodeConfig, Survey};
 use thiserror::Error;
 
 use crate::membership::Membership;
-pub(crate) use amend::check_finished;
 pub use amend::{is_interrupted, require};
 pub use catalog::{CatalogRecoveryError, RecoveredCatalog, recover_catalog, recover_catalog_on};
 use former_log::{Empty, Replayable};
@@ -382,7 +382,7 @@ impl Recovery {
         let recovered = examined.replace_cluster(&*disk, dir, self)?;
         open_log(&mut examined.identity, &disk, dir)?;
         if examined.interrupted.is_some() {
-            amend::unmark(&*disk).map_err(cannot_write(dir))?;
+            Operation::Recovery.finish(&*disk).map_err(cannot_write(dir))?;
         }
         Ok(recovered)
     }
@@ -428,7 +428,7 @@ impl Recovery {
         }
         let amended = amend(machine).map_err(cannot_change())?;
         amend::compact(&mut wal, &log, amended)
-            .and_then(|()| amend::unmark(&*disk))
+            .and_then(|()| Operation::Recovery.finish(&*disk))
             .map_err(cannot_write(dir))?;
         Ok(recovered)
     }
@@ -536,7 +536,8 @@ fn examine<S: StateMachine>(
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
 ) -> Result<Examined<S>, RecoverError> {
-    let mut identity = Identity::read(&**disk, dir)?
+    let mut identity = inspect::inspect(&**disk, dir, &[Operation::Recovery])?
+        .into_identity(dir)?
         .filter(Identity::founded)
         .ok_or(RecoverError::Nothing)?;
     Kind::OneGroup.claim(&**disk, dir, false)?;

@@ -10,8 +10,6 @@
 //! gives the [`Cause`] and its remedies.
 
 mod admit;
-mod aside;
-mod directory;
 mod exit;
 mod library;
 mod lobby;
@@ -30,16 +28,17 @@ use quorate_node::handshake::FEATURE_LEVEL;
 pub use quorate_node::supervisor::Wording;
 #[doc(inline)]
 pub use quorate_node::supervisor::{Advice, Cause};
-use quorate_node::supervisor::{Fault, Request, describe_cause};
+use quorate_node::supervisor::{Fault, Request, Supervisor, describe_cause};
 use thiserror::Error;
 
 use crate::error::Fatal;
 use crate::lifecycle::recover::RecoverError;
 use crate::membership::Member;
 use crate::status::Status;
-pub use aside::{REPLACED, discard, unfinished};
 pub use exit::Exit;
 pub(crate) use monitor::stop_if_superseded;
+pub use quorate_dir::displaced::directory::{discard, unfinished};
+pub use quorate_dir::names::REPLACED;
 pub use report::Advisor;
 use report::Reporter;
 pub use run::Service;
@@ -104,6 +103,8 @@ pub struct Rejoin {
     last_run: Option<Status>,
     /// The peer addresses that were known at the start. A node that joins has none until a leader sends it the membership.
     first_contacts: Vec<String>,
+    /// The supervisor that has admitted an initial member without data, until its start.
+    empty_start: Option<Supervisor>,
 }
 
 impl Rejoin {
@@ -132,6 +133,7 @@ impl Rejoin {
             loss: None,
             last_run: None,
             first_contacts: Vec::new(),
+            empty_start: None,
         }
     }
 

@@ -20,7 +20,6 @@
 //! # }
 //! ```
 
-mod files;
 mod owner;
 
 use std::io;
@@ -37,6 +36,8 @@ use quorate_dir::kind::Kind;
 use quorate_dir::lock::open_directory;
 use quorate_dir::log::unusable;
 pub use quorate_dir::names::SET_ASIDE;
+use quorate_dir::operation::Operation;
+use quorate_dir::operation::salvage::{Marker, SetAside};
 use quorate_dir::{StartError, former_witness, random};
 use quorate_env::fs;
 use quorate_node::repair::{LEDGER, Ledger};
@@ -51,8 +52,6 @@ use crate::group::log_reader::{self, CommittedEntry};
 use crate::host::log_damage::LogDamage;
 use crate::host::work::catch_panic;
 use crate::membership::Membership;
-pub(crate) use files::check_finished;
-use files::{Marker, SetAside};
 use owner::{Owner, damaged_records};
 
 /// What a salvage keeps, and what is lost.
@@ -286,7 +285,7 @@ pub fn salvage_on<S: StateMachine>(
             .try_for_each(|name| disk.remove(name))?;
         Boots::make(&*disk, identity.incarnation())?;
         identity.replace_cluster(&*disk, cluster, first, &mut random)?;
-        Marker::finish(&*disk)
+        Operation::Salvage.finish(&*disk)
     };
     finish().map_err(cannot_write())?;
     Ok(Salvaged { cluster, report })

@@ -19,10 +19,10 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use quorate_base::{Disk, NodeId, StateMachine};
-use quorate_dir::identity::{Identity, identity_in};
+use quorate_dir::StartError;
+use quorate_dir::identity::Identity;
+use quorate_dir::inspect::identity_in;
 use quorate_dir::lock::open_directory;
-use quorate_dir::{DirDisk, StartError};
-use quorate_wal::OpenError;
 use tokio::sync::oneshot;
 
 use crate::config::Config;
@@ -143,17 +143,4 @@ pub fn rename_owner(dir: &Path, name: &str) -> Result<(), StartError> {
     let (disk, _lock) = open_directory(dir)?;
     let mut identity = Identity::read(&*disk, dir)?.ok_or_else(absent)?;
     identity.rename(&*disk, name).map_err(failed())
-}
-
-/// Whether this is the directory of a founder whose cluster is not founded yet, so that its log is empty. It
-/// must be started with the same list of members as before. Like [`owner`], this locks nothing.
-///
-/// # Errors
-/// If the `identity` file or the log cannot be read.
-pub fn awaits_founding(dir: &Path) -> Result<bool, StartError> {
-    if identity_in(dir)?.is_none_or(|identity| identity.joins()) {
-        return Ok(false);
-    }
-    let disk = DirDisk::open(dir).map_err(StartError::io(format!("open {}", dir.display())))?;
-    Ok(!quorate_wal::is_written(&disk).map_err(OpenError::Disk)?)
 }

@@ -4,6 +4,7 @@ mod advice;
 mod chosen_store;
 mod clones;
 mod full_disk;
+mod layouts;
 mod rollback;
 mod spares;
 mod successions;

@@ -1,12 +1,17 @@
-//! A simulated server: a [`Replica`] without front ends, under the shipped supervisor.
+//! A simulated server: a [`Replica`] without front ends, under the shipped inspection of its directory and the
+//! shipped supervisor.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use quorate::rejoin::{Advisor, Exit, Rejoin, Service};
 use quorate::{Config, Fatal, Handle, Joined, Member, NodeId, StartError, Transport};
 use quorate_backup::member_policy;
 use quorate_base::Shrink;
+use quorate_dir::layout::Program;
+use quorate_dir::layout::guard::try_guard_against_etcd;
+use quorate_dir::server::{self, DataDir};
 use quorate_member::{KvMachine, MemoryLimit, Options, Replica, Running, ids, peer_url};
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -25,6 +30,8 @@ pub type Identity = (u64, NodeId);
 /// The flags of a member.
 #[derive(Clone, Debug)]
 pub struct Flags {
+    /// The name under which it runs. Only scripts change this, since the faults expect the flat layout.
+    pub program: Program,
     pub name: String,
     /// The names and peer addresses of `--initial-cluster`.
     pub members: BTreeMap<String, String>,
@@ -47,6 +54,7 @@ pub struct Flags {
 impl Default for Flags {
     fn default() -> Flags {
         Flags {
+            program: Program::Quorate,
             name: String::new(),
             members: BTreeMap::new(),
             token: "token".into(),
@@ -82,7 +90,7 @@ impl Flags {
         &self.members[&self.name]
     }
 
-    fn config(&self, joined: Option<Joined>, transport: &Arc<dyn Transport>) -> Config {
+    fn config(&self, node_dir: &Path, transport: &Arc<dyn Transport>) -> Config {
         let id = |address: &str| ids::member_id(&[peer_url(address)], &self.token);
         let members = self
             .members
@@ -90,14 +98,25 @@ impl Flags {
             .map(|(name, address)| (id(address), Member::new(name, address)));
         let members: BTreeMap<NodeId, Member> = members.collect();
         let cluster = ids::cluster_id(members.keys().copied());
-        let mut config = Config::new(id(self.address()), cluster, &self.name, members, DATA);
-        if let Some(joined) = joined {
-            (config.id, config.cluster, config.members, config.join) =
-                (joined.id, joined.cluster, joined.members, true);
-        }
+        let mut config = Config::new(id(self.address()), cluster, &self.name, members, node_dir);
         (config.token, config.features) = (Some(self.token.clone()), self.features);
         config.transport = Some(transport.clone());
         config
+    }
+
+    /// What `quorate serve` does with the directory before the supervisor. Returns the directory of the node's files.
+    fn prepare(&self) -> Result<PathBuf, StartError> {
+        let flags = server::Flags {
+            program: self.program,
+            joins: self.joins,
+            rejoins: self.auto_rejoin || self.recover_from.is_some(),
+            ..server::Flags::default()
+        };
+        let prepared = DataDir::resume(Path::new(DATA), flags).and_then(|dir| dir.prepare(|| Ok(())));
+        prepared.map(|it| it.node_dir).map_err(|error| match error {
+            quorate_dir::DirError::Node(error) => error,
+            error => StartError::Config(error.to_string()),
+        })
     }
 
     fn options(&self) -> Options {
@@ -135,6 +154,7 @@ pub async fn serve(flags: Flags, transport: Arc<dyn Transport>, shared: &Shared)
                 flags,
                 transport,
                 shared,
+                node_dir: None,
                 node: None,
             },
             shared.stop.notified(),
@@ -146,6 +166,8 @@ struct Server<'a> {
     flags: Flags,
     transport: Arc<dyn Transport>,
     shared: &'a Shared,
+    /// Known once the process has prepared its directory.
+    node_dir: Option<PathBuf>,
     node: Option<(Handle<KvMachine>, Running)>,
 }
 
@@ -160,7 +182,11 @@ impl Service for Server<'_> {
     type Machine = KvMachine;
 
     fn config(&mut self) -> Result<Config, StartError> {
-        let mut config = self.flags.config(None, &self.transport);
+        let node_dir = match &self.node_dir {
+            Some(known) => known,
+            None => self.node_dir.insert(self.flags.prepare()?),
+        };
+        let mut config = self.flags.config(node_dir, &self.transport);
         config.join = self.flags.joins;
         Ok(config)
     }
@@ -170,8 +196,11 @@ impl Service for Server<'_> {
     }
 
     async fn start(&mut self, joined: Option<Joined>) -> Result<Handle<KvMachine>, StartError> {
-        let (replica, running) =
-            Replica::start(self.flags.config(joined, &self.transport), self.flags.options()).await?;
+        let node_dir = self.node_dir.as_ref().expect("`config` comes first");
+        let mut config = self.flags.config(node_dir, &self.transport);
+        config.admit(joined);
+        let (replica, running) = Replica::start(config, self.flags.options()).await?;
+        try_guard_against_etcd(Path::new(DATA));
         let (node, _) = self.node.insert((replica.node().clone(), running));
         lock(&self.shared.started_as).push((node.status().cluster, replica.common().id()));
         self.shared.running_since.get_or_init(Instant::now);

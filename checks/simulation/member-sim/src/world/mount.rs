@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::{Arc, MutexGuard};
 
 use quorate_base::{Disk, DiskFile};
+use quorate_dir::names;
 use quorate_env::fs::{Directory, File, FileId, FileSystem, Lock, Metadata};
 use quorate_test_cluster::parts::disk::{Contents, Edit, Inode};
 
@@ -66,6 +67,12 @@ impl Mount {
     fn edit(&self, edits: Vec<Edit>) -> io::Result<()> {
         let mut medium = self.changing(Change::Name)?;
         let (dir, name, new) = edits.last().expect("an edit").clone();
+        // Code that moves, deletes or recognizes files would overlook any other name.
+        let is_volume_root = medium.resolve(Path::new("/")).is_ok_and(|root| root == dir);
+        assert!(
+            new.is_none() || is_volume_root || names::is_registered(&name),
+            "`quorate_dir::names` lacks the name {name}"
+        );
         let displaced = medium
             .child(dir, &name)
             .ok()
@@ -165,6 +172,9 @@ impl FileSystem for Mount {
         let file = medium.files.get(&inode);
         Ok(Metadata {
             is_dir: file.is_none(),
+            is_file: file.is_some(),
+            is_link: false,
+            len: file.map_or(0, |file| file.len() as u64),
             allocated: file.map_or(0, |file| file.len() as u64),
             id: (0, inode),
         })
@@ -192,6 +202,13 @@ impl FileSystem for Mount {
             } else {
                 self.remove_file(&entry)?;
             }
+        }
+        self.remove_dir(path)
+    }
+
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        if !self.list(path)?.is_empty() {
+            return Err(ErrorKind::DirectoryNotEmpty.into());
         }
         let (dir, name) = self.entry(path)?;
         self.edit(vec![(dir, name, None)])

@@ -3,11 +3,12 @@
 use std::path::{Path, PathBuf};
 
 use quorate_backup::{Snapshot, SnapshotError};
+use quorate_dir::layout::etcd;
 
 use super::Problems;
 use crate::client::Failure;
+use crate::output;
 use crate::snapshot::args::ImportArgs;
-use crate::{etcd_dir, output};
 
 /// Checks every data directory of etcd and the storage for the new one. Returns the source with the most
 /// recent log. `of_member` are the problems with the new member's flags and directory.
@@ -33,10 +34,10 @@ pub fn open_import(
 
 fn open(dir: &Path, wal_dir: Option<&Path>) -> Result<Snapshot, Failure> {
     // What cannot be read is refused below.
-    if let (Ok(None), Ok(found)) = (etcd_dir::at(dir), etcd_dir::below(dir))
+    if let (Ok(None), Ok(found)) = (etcd::at(dir), etcd::below(dir))
         && !found.is_empty()
     {
-        let (dir, found) = (dir.display(), etcd_dir::names(&found));
+        let (dir, found) = (dir.display(), etcd::names(&found));
         return Err(Failure::usage(format!(
             "--from-etcd {dir}: the etcd data is in a subdirectory: use {found}"
         )));

@@ -11,8 +11,9 @@ use std::time::Duration;
 use quorate_base::{Disk, LogId, StateMachine};
 use quorate_dir::displaced::state::StateDisk;
 use quorate_dir::lock::open_directory;
+use quorate_dir::names::RECOVERING;
+use quorate_dir::operation::Operation;
 use quorate_dir::{StartError, machine_failure};
-use quorate_env::fs;
 use quorate_node::stored::{LogStart, Origin, state_record};
 use quorate_node::{Survey, staging};
 use quorate_raft::{HardState, SnapMeta};
@@ -20,8 +21,6 @@ use quorate_wal::Wal;
 
 use crate::replay::{flush, replay_entries, skip_lost_indexes};
 
-/// Contains the ID of the cluster that is being recovered, in little-endian order.
-const MARKER: &str = "quorate-recovering";
 const READ_BYTES: usize = 1 << 20;
 /// How long a state machine may make nothing durable.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,18 +33,16 @@ pub(super) struct Interrupted {
 
 /// Reads the marker.
 pub(super) fn interrupted(disk: &dyn Disk, dir: &Path) -> Result<Option<Interrupted>, StartError> {
-    let file = match disk.open(MARKER, false) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(StartError::io(format!("read {}", dir.join(MARKER).display())))?,
-    };
-    let mut id = [0; 8];
-    let cluster = file.read_at(0, &mut id).ok().map(|()| u64::from_le_bytes(id));
-    Ok(Some(Interrupted { cluster }))
+    let marker = Operation::Recovery.read(disk);
+    let marker = marker.map_err(StartError::io(format!("read {}", dir.join(RECOVERING).display())))?;
+    Ok(marker.map(|content| Interrupted {
+        cluster: content.first_chunk().copied().map(u64::from_le_bytes),
+    }))
 }
 
 /// Whether a recovery of this directory has begun and must be run again before a node can start.
 pub fn is_interrupted(dir: &Path) -> bool {
-    fs::exists(&dir.join(MARKER))
+    Operation::Recovery.is_unfinished(dir)
 }
 
 /// Keeps nodes from starting on a directory of `cluster` until a recovery has finished there. This is for a caller
@@ -59,26 +56,9 @@ pub fn require(dir: &Path, cluster: u64) -> Result<(), StartError> {
     mark(&*disk, cluster).map_err(super::cannot_write(dir))
 }
 
-/// Refuses a directory whose recovery has not finished.
-pub(crate) fn check_finished(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
-    interrupted(disk, dir)?.map_or(Ok(()), |_| {
-        Err(StartError::Boot {
-            dir: dir.to_owned(),
-            why: "a recovery of this directory did not finish: run the recovery again".into(),
-        })
-    })
-}
-
+/// The marker has the ID of the cluster that is being recovered, in little-endian order.
 pub(super) fn mark(disk: &dyn Disk, cluster: u64) -> io::Result<()> {
-    let file = disk.open(MARKER, true)?;
-    file.write_at(0, &cluster.to_le_bytes())?;
-    file.sync()?;
-    disk.sync_dir()
-}
-
-pub(super) fn unmark(disk: &dyn Disk) -> io::Result<()> {
-    disk.remove(MARKER)?;
-    disk.sync_dir()
+    Operation::Recovery.begin(disk, &cluster.to_le_bytes())
 }
 
 /// Restores the staged snapshot of the entry `at`, as the next start would. This is valid in the former cluster too.

@@ -9,6 +9,7 @@ use std::{fmt, io};
 use quorate_base::{Disk, LogId, NodeId};
 use quorate_dir::StartError;
 use quorate_dir::identity::Identity;
+use quorate_dir::inspect::inspect;
 use quorate_dir::kind::Kind;
 use quorate_dir::lock::open_directory;
 use quorate_dir::log::{open_log, unusable};
@@ -91,7 +92,8 @@ pub fn recover_catalog_on(
     dir: &Path,
     survivors: impl IntoIterator<Item = (NodeId, LogId)>,
 ) -> Result<RecoveredCatalog, CatalogRecoveryError> {
-    let mut identity = Identity::read(&*disk, dir)?
+    let mut identity = inspect(&*disk, dir, &[])?
+        .into_identity(dir)?
         .filter(Identity::founded)
         .ok_or(CatalogRecoveryError::Nothing)?;
     Kind::ManyGroups.claim(&*disk, dir, false)?;

@@ -1,20 +1,25 @@
 //! Carries out the supervisor's actions before a start: inspects the directory, surveys the peers, and moves data aside.
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_base::{Backoff, LogId, NodeId};
+use quorate_dir::assess::{Assessment, Context, list, logged_membership};
+use quorate_dir::displaced::directory::set_aside;
 use quorate_dir::lock::open_directory;
+use quorate_dir::names::IDENTITY;
 use quorate_dir::{StartError, random};
+use quorate_env::fs;
 use quorate_net::Transport;
 use quorate_node::rejoin::{Applicant, Data, Denial, Question, Reply, View, is_replacement};
-use quorate_node::supervisor::{Action, Supervisor};
+use quorate_node::supervisor::{Action, LISTEN, Supervisor, Visitors};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::directory::{self, Found, Inspection};
 use super::lobby::Lobby;
 use super::survey::{self, Contacts};
-use super::{Cause, Exit, Fault, Rejoin, RejoinError, aside, describe};
+use super::{Cause, Exit, Fault, Rejoin, RejoinError, describe};
 use crate::config::Config;
 use crate::host::peer::inquire::ask;
 use crate::host::work::blocking;
@@ -25,9 +30,6 @@ use crate::membership::Membership;
 
 /// The shortest and the longest pause between two surveys.
 pub(super) const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
-
-/// How long a process waits for members that it does not know to connect. Members retry within 1.5 s.
-const LISTEN: Duration = Duration::from_secs(2);
 
 /// A member that waits with unusable data examines it again after this time.
 const LOOK_AGAIN: Duration = Duration::from_secs(60);
@@ -51,6 +53,7 @@ impl Rejoin {
         transport: Arc<dyn Transport>,
     ) -> Result<Option<Joined>, Box<Exit>> {
         self.features = config.features;
+        self.empty_start = None;
         let mut is_retry = false;
         let joined = loop {
             let mut found = self.inspect(config).await?;
@@ -75,8 +78,15 @@ impl Rejoin {
                 .survey_in_lobby(config, &mut found, transport.clone())
                 .await?
             {
-                Outcome::Start => break None,
-                Outcome::Join(id, view) => break Some(self.make_room(config, found, id, *view).await?),
+                Outcome::Start => {
+                    let is_new = found.data == Data::Empty && !config.join;
+                    self.empty_start = is_new
+                        .then(|| self.supervisor(config, &found))
+                        .transpose()
+                        .map_err(|error| self.cannot_start(error))?;
+                    break None;
+                }
+                Outcome::Join(id, view) => break Some(self.move_aside(config, found, id, *view).await?),
                 Outcome::Recover => self.recover(config, found).await?,
                 Outcome::Retire => self.loss = Some(describe(Cause::Superseded, &config.members)),
                 Outcome::LookAgain => (self.loss, is_retry) = (None, true),
@@ -84,7 +94,7 @@ impl Rejoin {
                 Outcome::Replaced => {
                     drop(found);
                     tracing::info!("the data directory has been replaced: examining it again");
-                    directory::settled(&config.data_dir).await;
+                    settled(&config.data_dir).await;
                     (self.loss, self.last_run, self.is_damaged) = (None, None, false);
                 }
             }
@@ -106,12 +116,12 @@ impl Rejoin {
         Ok(joined)
     }
 
-    async fn inspect(&mut self, config: &Config) -> Result<Found, Box<Exit>> {
+    async fn inspect(&mut self, config: &Config) -> Result<Assessment, Box<Exit>> {
         let voters = self
             .last_run
             .as_ref()
             .map_or(0, |run| run.membership.voters.len());
-        let inspection = Inspection {
+        let context = Context {
             dir: config.data_dir.clone(),
             features: config.features,
             loss: self.loss.clone(),
@@ -123,9 +133,21 @@ impl Rejoin {
             has_recoverer: self.recoverer.is_some(),
             may_recover: self.may_recover,
         };
-        blocking(move || inspection.run())
+        blocking(move || context.assess())
             .await
             .map_err(|(fault, error)| self.exit(fault, (*error).into(), true))
+    }
+
+    /// Whether the peers let the admitted member start empty, although its cluster has had data.
+    pub(super) async fn may_start_empty(
+        &self,
+        supervisor: &Supervisor,
+        transport: &Arc<dyn Transport>,
+    ) -> bool {
+        let mut contacts = Contacts::new(&supervisor.applicant.addresses);
+        contacts.extend(self.first_contacts.clone());
+        let survey = contacts.survey(transport, &|_, _| true, &|_| false).await;
+        supervisor.may_start_empty(&survey.replies)
     }
 
     /// Asks for the ID of a member that an operator has added.
@@ -164,7 +186,7 @@ impl Rejoin {
     async fn survey_in_lobby(
         &mut self,
         config: &Config,
-        found: &mut Found,
+        found: &mut Assessment,
         transport: Arc<dyn Transport>,
     ) -> Result<Outcome, Box<Exit>> {
         if found.resumes_recovery {
@@ -175,7 +197,7 @@ impl Rejoin {
             .map_err(|error| self.cannot_start(error))?;
         let mut contacts = self.contacts(config, found, &supervisor.applicant.addresses);
         if found.data == Data::Intact && self.is_automatic() && contacts.is_empty() {
-            contacts.extend(directory::logged_addresses(found, config).await);
+            contacts.extend(logged_addresses(found, config).await);
         }
         if supervisor.starts_at_once(!contacts.is_empty()) {
             return Ok(Outcome::Start);
@@ -209,7 +231,7 @@ impl Rejoin {
         &mut self,
         mut supervisor: Supervisor,
         config: &Config,
-        found: &mut Found,
+        found: &mut Assessment,
         lobby: &Lobby,
         mut contacts: Contacts,
         transport: &Arc<dyn Transport>,
@@ -239,17 +261,21 @@ impl Rejoin {
             if found.is_outdated(&config.data_dir) {
                 return Ok(Outcome::Replaced);
             }
+            supervisor.visitors = Visitors {
+                may_still_connect: began.elapsed() < LISTEN,
+                has_unsurveyed: lobby.visitors() != surveyed,
+                has_unverified: lobby.has_unverified_visitor(),
+            };
             let mut action = supervisor.decide(&survey.replies);
             let cause = loop {
                 action = match action {
                     Action::Start => return Ok(Outcome::Start),
-                    // Members that the configuration does not list may have data, and are about to connect.
-                    Action::Bootstrap if began.elapsed() < LISTEN => {
+                    Action::Listen => {
                         let _ = timeout_at(began + LISTEN, lobby.visited_by_other_than(&surveyed)).await;
                         break None;
                     }
-                    Action::Bootstrap if lobby.visitors() != surveyed => break None,
-                    Action::Bootstrap if lobby.has_unverified_visitor() => {
+                    Action::SurveyAgain => break None,
+                    Action::Pause => {
                         sleep(backoff.advance()).await;
                         break None;
                     }
@@ -293,7 +319,7 @@ impl Rejoin {
                     }
                     Action::ReadLog => {
                         let known = contacts.all();
-                        contacts.extend(directory::logged_addresses(found, config).await);
+                        contacts.extend(logged_addresses(found, config).await);
                         if contacts.all() != known {
                             break None;
                         }
@@ -303,13 +329,11 @@ impl Rejoin {
                     Action::Refuse(cause) => {
                         let mut exit = self.refused(describe(cause, &config.members), found.loss.clone());
                         // A copy of a missing identity may be put back, whatever the peers say.
-                        let lacks_identity =
-                            found.has_data && !quorate_env::fs::exists(&config.data_dir.join("identity"));
+                        let lacks_identity = found.has_data && !fs::exists(&config.data_dir.join(IDENTITY));
                         let is_damaged = found.loss.as_ref().is_some_and(|it| it.cause == Cause::Damaged);
                         exit.is_final &= self.is_automatic() || !(is_damaged && lacks_identity);
                         return Err(exit);
                     }
-                    other => unreachable!("{other:?} is not an action of this release"),
                 };
             };
             let Some(cause) = cause else { continue };
@@ -343,7 +367,7 @@ impl Rejoin {
     }
 
     /// Whether a recovery would refuse the directory as damaged. Other errors prove nothing.
-    async fn find_damage(&mut self, config: &Config, found: &mut Found) -> Result<bool, Box<Exit>> {
+    async fn find_damage(&mut self, config: &Config, found: &mut Assessment) -> Result<bool, Box<Exit>> {
         let (recoverer, dir) = (self.recoverer.expect("it can verify"), config.data_dir.clone());
         // The verification locks the directory itself.
         found.locked = None;
@@ -358,7 +382,7 @@ impl Rejoin {
         Ok(self.is_damaged)
     }
 
-    async fn recover(&mut self, config: &Config, found: Found) -> Result<(), Box<Exit>> {
+    async fn recover(&mut self, config: &Config, found: Assessment) -> Result<(), Box<Exit>> {
         assert!(
             std::mem::take(&mut self.may_recover),
             "a process recovers at most once"
@@ -380,10 +404,10 @@ impl Rejoin {
     }
 
     /// Empties the directory for the member `id` of the cluster in `view`.
-    async fn make_room(
+    async fn move_aside(
         &mut self,
         config: &Config,
-        found: Found,
+        found: Assessment,
         id: NodeId,
         view: View,
     ) -> Result<Joined, Box<Exit>> {
@@ -396,17 +420,18 @@ impl Rejoin {
         };
         let (cluster, members) = (view.cluster, Membership::of(&view.config).members);
         let (dir, owns) = (config.data_dir.clone(), self.owns);
-        let moved = blocking(move || aside::set_aside(&dir, found, cause, &view, owns)).await;
+        let moved = blocking(move || set_aside(&dir, found, cause, &view, owns)).await;
         let what = format!("move the old data in {} aside", config.data_dir.display());
         moved.map_err(|error| self.cannot_start(StartError::io(what)(error)))?;
         (self.loss, self.last_run) = (None, None);
         Ok(Joined { cluster, id, members })
     }
 
-    fn supervisor(&self, config: &Config, found: &Found) -> Result<Supervisor, StartError> {
+    fn supervisor(&self, config: &Config, found: &Assessment) -> Result<Supervisor, StartError> {
         let mut supervisor = Supervisor::default();
         supervisor.applicant = self.applicant(config, found)?;
-        // A successor that only an earlier process has met may be gone, so its record counts as any other rejection.
+        // What this process has seen takes precedence over the directory's record. A successor that an earlier process has
+        // recorded may be gone, so the member then heeds its own cluster again.
         let loss = self.loss.as_ref().or(found.loss.as_ref());
         supervisor.loss = loss.map(|loss| loss.cause.clone());
         (supervisor.request, supervisor.source) = (self.request.clone(), found.source.clone());
@@ -419,7 +444,7 @@ impl Rejoin {
         Ok(supervisor)
     }
 
-    fn applicant(&self, config: &Config, found: &Found) -> Result<Applicant, StartError> {
+    fn applicant(&self, config: &Config, found: &Assessment) -> Result<Applicant, StartError> {
         let mut applicant = Applicant::default();
         applicant.nonce = random().map_err(StartError::io("generate a random number"))?;
         (applicant.features, applicant.limit) = (config.features, self.limit);
@@ -453,7 +478,7 @@ impl Rejoin {
         Ok(applicant)
     }
 
-    fn contacts(&self, config: &Config, found: &Found, own: &[String]) -> Contacts {
+    fn contacts(&self, config: &Config, found: &Assessment, own: &[String]) -> Contacts {
         let logged = self
             .last_run
             .iter()
@@ -472,4 +497,33 @@ impl Rejoin {
         contacts.extend(source.flat_map(|member| member.addresses));
         contacts
     }
+}
+
+/// Waits until the directory's files have stopped changing, since an operator may still be copying them.
+async fn settled(dir: &Path) {
+    const QUIET: Duration = Duration::from_secs(5);
+    let mut before = None;
+    loop {
+        let dir = dir.to_owned();
+        let files = blocking(move || {
+            let names = list(&dir).unwrap_or_default().into_iter();
+            BTreeMap::from_iter(names.map(|name| (name.clone(), fs::metadata(&dir.join(name)).ok())))
+        });
+        let files = Some(files.await);
+        if files == before {
+            return;
+        }
+        before = files;
+        tokio::time::sleep(QUIET).await;
+    }
+}
+
+/// The addresses of the members that the log lists.
+async fn logged_addresses(found: &Assessment, config: &Config) -> Vec<String> {
+    let (locked, dir) = (found.locked.clone(), config.data_dir.clone());
+    let logged = blocking(move || locked.and_then(|(disk, _lock)| logged_membership(&*disk, &dir))).await;
+    let members = logged
+        .iter()
+        .flat_map(|it| Membership::of(it).members.into_values());
+    members.flat_map(|member| member.addresses).collect()
 }

@@ -82,13 +82,7 @@ where
 
     async fn start(&mut self, joined: Option<Joined>) -> Result<Handle<S>, StartError> {
         let mut builder = self.next.take().expect("`config` comes first");
-        let config = &mut builder.config;
-        // With a token, the directory decides which member this is.
-        config.token.get_or_insert(format!("{:x}", config.cluster));
-        if let Some(joined) = joined {
-            (config.cluster, config.id) = (joined.cluster, joined.id);
-            (config.members, config.join) = (joined.members, true);
-        }
+        builder.config.admit(joined);
         let (node, _) = self.node.insert(builder.start(&mut self.open).await?);
         (self.started)(node.clone());
         Ok(node.clone())

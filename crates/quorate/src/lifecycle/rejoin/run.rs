@@ -34,6 +34,12 @@ pub trait Service {
         async { Ok(admission.await) }
     }
 
+    /// Called before an initial member starts without data. If the cluster has had data before, as a backup may show, this
+    /// returns the message with which to refuse the start. The member then starts only if a majority is running.
+    fn earlier_data(&mut self) -> impl Future<Output = Option<String>> {
+        async { None }
+    }
+
     /// The program's own objection to the start of an admitted member, which ends the supervision.
     fn objection(&mut self, _joined: Option<&Joined>) -> impl Future<Output = Option<String>> {
         async { None }
@@ -50,6 +56,18 @@ pub trait Service {
 
     /// Shuts the node down, and frees its directory and addresses. It is called after `ended` was canceled.
     fn shutdown(&mut self) -> impl Future<Output = Result<(), Fatal>>;
+}
+
+impl Config {
+    /// Describes the member that [`Service::start`] is to start, given the configuration of [`Service::config`].
+    pub fn admit(&mut self, joined: Option<Joined>) {
+        // With a token, the directory decides which member this is.
+        self.token.get_or_insert(format!("{:x}", self.cluster));
+        if let Some(joined) = joined {
+            (self.cluster, self.id) = (joined.cluster, joined.id);
+            (self.members, self.join) = (joined.members, true);
+        }
+    }
 }
 
 impl Rejoin {
@@ -123,7 +141,21 @@ impl Rejoin {
             Ok(admission.await)
         };
         let joined = admitted.map_err(|error| self.cannot_start(error))??;
-        match service.objection(joined.as_ref()).await {
+        let mut objection = None;
+        if let Some(supervisor) = self.empty_start.take()
+            && let Some(why) = service.earlier_data().await
+        {
+            // The peers are asked after the backup, which they may have begun a moment ago.
+            let transport = service
+                .transport(false)
+                .await
+                .map_err(|error| self.cannot_start(error))?;
+            objection = (!self.may_start_empty(&supervisor, &transport).await).then_some(why);
+        }
+        if objection.is_none() {
+            objection = service.objection(joined.as_ref()).await;
+        }
+        match objection {
             Some(why) => Err(self.exit(
                 Fault::new(Cause::Failed, &why),
                 StartError::Config(why).into(),

@@ -6,8 +6,10 @@ use std::io;
 use std::path::Path;
 
 use quorate_base::{Disk, NodeId};
-use quorate_dir::identity::{self, Claim, Identity, is_bad_sector};
-use quorate_dir::names::Role;
+use quorate_dir::identity::{Claim, Identity, is_bad_sector};
+use quorate_dir::inspect::{Contents, inspect};
+use quorate_dir::names::{IDENTITY, Role};
+use quorate_dir::operation::Operation;
 use quorate_dir::{StartError, mixed, random, refused};
 use quorate_node::Survey;
 use quorate_node::known_peers::{self, KnownPeers, KnownPeersError};
@@ -15,7 +17,6 @@ use quorate_raft::Membership;
 use quorate_wal::{Item, Located};
 
 use super::SalvageError;
-use crate::lifecycle::found::check_complete;
 use crate::membership::Member;
 
 /// The ID of a member that no file names.
@@ -44,7 +45,11 @@ impl Owner {
             Err(error) => return Err(error.into()),
         };
         // A restore writes the identity last.
-        check_complete(disk, dir)?;
+        if let Contents::Interrupted(restore) =
+            inspect(disk, dir, &[Operation::Recovery, Operation::Salvage])?
+        {
+            return Err(restore.refusal(dir).into());
+        }
         let list = |disk: &dyn Disk| {
             disk.list()
                 .map_err(StartError::io(format!("read {}", dir.display())))
@@ -57,7 +62,7 @@ impl Owner {
         let log = log_identity(segments, dir)?;
         let lost = error
             .as_ref()
-            .map_or_else(|| format!("`{}` is missing", identity::NAME), describe);
+            .map_or_else(|| format!("`{}` is missing", IDENTITY), describe);
         let damage = if log.is_some() {
             format!("{lost}. It is rebuilt from the log, whose ID stands in for the lost cluster ID")
         } else {
@@ -106,7 +111,7 @@ impl Owner {
             Owner::Lost { log } => log,
         };
         let member = own_id(disk, config).ok_or_else(|| StartError::Identity {
-            file: dir.join(identity::NAME),
+            file: dir.join(IDENTITY),
             why: "the other files do not show which member this is. Use another member's data, or restore a backup"
                 .to_owned(),
         })?;

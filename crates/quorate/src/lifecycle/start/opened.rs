@@ -8,6 +8,7 @@ use quorate_base::disk::is_full;
 use quorate_base::{Disk, Index, NodeId, Shrink, StateMachine};
 use quorate_dir::former_witness::{self, FormerWitness};
 use quorate_dir::identity::{Claim, Identity};
+use quorate_dir::inspect::inspect;
 use quorate_dir::kind::Kind;
 use quorate_dir::log::{open_log_with, unusable};
 use quorate_dir::{StartError, random, refused};
@@ -21,8 +22,6 @@ use quorate_wal::Wal;
 use crate::config::tuning::{Tuning, node_config};
 use crate::config::{Config, nanos};
 use crate::host::peer::Myself;
-use crate::lifecycle::found::check_complete;
-use crate::lifecycle::recover::check_finished;
 use crate::membership::Member;
 
 /// The opened data of a node.
@@ -181,10 +180,7 @@ fn claim_directory(
     listens: bool,
 ) -> Result<Identity, StartError> {
     let dir = &config.data_dir;
-    check_complete(disk, dir)?;
-    check_finished(disk, dir)?;
-    crate::lifecycle::salvage::check_finished(disk, dir)?;
-    let known = Identity::read(disk, dir)?;
+    let known = inspect(disk, dir, &[])?.into_identity(dir)?;
     let is_new = known.is_none();
     if known.is_none_or(|known| !known.founded())
         && let Some(problem) = config

@@ -1,35 +1,33 @@
-//! Where in a data directory the member's files are. Nothing here writes.
+//! Where in a data directory the member's files are. This file only reads.
 //!
 //! `quorate serve` keeps them in the data directory itself. Under etcd's name they are in `member/quorate`,
 //! because runbooks move, copy, replace and delete `member` and expect that to be all of the member's state.
 //! Either program opens both layouts. A directory with the data of two members is refused: serving one of
 //! them could silently ignore a restore.
 
-use std::fs;
-use std::io::{self, ErrorKind};
+pub mod default;
+pub mod etcd;
+pub mod guard;
+pub mod new_member;
+
 use std::path::{Path, PathBuf};
 
-use quorate::rejoin::REPLACED;
+use quorate_env::fs;
 
-use super::DataDirError;
-use super::guard::is_guard;
-use crate::flags::Program;
+use self::guard::is_guard;
+use crate::DirError;
+use crate::names::{CONVERTING, IDENTITY, MEMBER, NODE, REPLACED};
+use crate::operation::{Operation, has_entry, is_absent};
 
-/// The directory that has all of a member's state under etcd's name.
-pub const MEMBER: &str = "member";
-/// The directory in [`MEMBER`] with the node's files.
-pub const NODE: &str = "quorate";
-/// Becomes [`MEMBER`] when the files of a flat directory have been moved into it.
-pub const MOVING: &str = "quorate-moving";
-/// In [`MEMBER`]. Becomes [`NODE`] when a restore by etcd's tools has been converted.
-pub const CONVERTING: &str = "quorate.new";
-/// In [`CONVERTING`] and [`NODE`]: etcd's files that were converted.
-pub const CONVERTED: &str = "etcd";
-
-/// The file that makes a directory a member's.
-pub const IDENTITY: &str = "identity";
-/// The file that a running server has locked.
-pub const LOCK: &str = "LOCK";
+/// The name under which the program runs. It decides some defaults, and what the program prints.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
+pub enum Program {
+    /// `quorate serve`, with defaults of its own.
+    #[default]
+    Quorate,
+    /// `etcd`, through a link of that name: etcd's data directory, quota, version line and log.
+    Etcd,
+}
 
 /// What a data directory holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,17 +40,15 @@ pub enum Layout {
     Nested,
     /// etcd's files are in `member`.
     Etcd,
-    /// A change from `Flat` to `Nested` has begun.
-    Moving,
-    /// A change from `Etcd` to `Nested` lacks only its last renames.
-    Converting,
+    /// A nesting or a conversion has begun.
+    Changing(Operation),
 }
 
 impl Layout {
     /// Looks into `dir`. What cannot be read is an error, and never taken for absent.
-    pub fn of(dir: &Path) -> Result<Layout, DataDirError> {
+    pub fn of(dir: &Path) -> Result<Layout, DirError> {
         let member = dir.join(MEMBER);
-        let first_used = |names: &[&str]| -> Result<Option<PathBuf>, DataDirError> {
+        let first_used = |names: &[&str]| -> Result<Option<PathBuf>, DirError> {
             for name in names {
                 if is_used(&member.join(name))? {
                     return Ok(Some(member.join(name)));
@@ -63,37 +59,42 @@ impl Layout {
         // `mv` onto an existing `member` makes `member/member`, and `cp -r` merges the two.
         let alone = |layout, data: PathBuf, rivals: &[&str]| match first_used(rivals)? {
             None => Ok(layout),
-            Some(other) => Err(DataDirError::TwoMembers { data, other }),
+            Some(other) => Err(DirError::TwoMembers { data, other }),
         };
         let any_member = [NODE, CONVERTING, "snap", "wal", MEMBER, IDENTITY];
-        let (moving, nested) = (dir.join(MOVING), member.join(NODE));
-        if exists(&moving)? {
+        let marker_of = |operation: Operation| operation.marker_in(dir).map_err(DirError::io("read", dir));
+        let nested = member.join(NODE);
+        if let Some(moving) = marker_of(Operation::Nesting)? {
             if has_node(dir)? && has_node(&moving.join(NODE))? {
                 let (data, other) = (dir.join(IDENTITY), moving);
-                return Err(DataDirError::TwoMembers { data, other });
+                return Err(DirError::TwoMembers { data, other });
             }
-            alone(Layout::Moving, moving, &any_member)
+            alone(Layout::Changing(Operation::Nesting), moving, &any_member)
         } else if has_node(dir)? {
             match first_used(&any_member)? {
                 None => Ok(Layout::Flat),
-                Some(_) => Err(DataDirError::FlatAndMember { dir: dir.to_owned() }),
+                Some(_) => Err(DirError::FlatAndMember { dir: dir.to_owned() }),
             }
         } else if has_node(&nested)? || exists(&nested.join(REPLACED))? {
             alone(Layout::Nested, nested, &["snap", "wal", MEMBER, IDENTITY])
         } else if exists(&member.join("snap/db"))? {
             alone(Layout::Etcd, member.join("snap"), &[NODE, MEMBER, IDENTITY])
-        } else if exists(&member.join(CONVERTING).join(CONVERTED).join("snap"))? {
+        } else if marker_of(Operation::Conversion)?.is_some() {
             let data = member.join(CONVERTING);
-            alone(Layout::Converting, data, &[NODE, "snap", MEMBER, IDENTITY])
+            alone(
+                Layout::Changing(Operation::Conversion),
+                data,
+                &[NODE, "snap", MEMBER, IDENTITY],
+            )
         } else {
             Ok(Layout::Empty)
         }
     }
 
     /// The directory of the node's files. For a new member, `program` decides.
-    pub fn node_dir(self, dir: &Path, program: Program) -> Result<PathBuf, DataDirError> {
+    pub fn node_dir(self, dir: &Path, program: Program) -> Result<PathBuf, DirError> {
         match (self, program) {
-            (Layout::Moving | Layout::Converting, _) => Err(DataDirError::Interrupted(dir.to_owned())),
+            (Layout::Changing(_), _) => Err(DirError::Interrupted(dir.to_owned())),
             // The directory was flat before it lost its identity.
             (Layout::Empty, Program::Etcd) if is_guard(&dir.join(MEMBER)) => Ok(dir.to_owned()),
             (Layout::Flat, _) | (Layout::Empty | Layout::Etcd, Program::Quorate) => Ok(dir.to_owned()),
@@ -105,34 +106,28 @@ impl Layout {
 }
 
 /// Whether a node was started in `dir`, or a restore has begun there.
-fn has_node(dir: &Path) -> Result<bool, DataDirError> {
-    Ok(exists(&dir.join(IDENTITY))? || quorate::is_unfinished(dir))
+fn has_node(dir: &Path) -> Result<bool, DirError> {
+    Ok(exists(&dir.join(IDENTITY))? || Operation::Restore.is_unfinished(dir))
 }
 
 /// Whether there is such an entry, even a dangling link.
-pub fn exists(path: &Path) -> Result<bool, DataDirError> {
-    match fs::symlink_metadata(path) {
-        Ok(_) => Ok(true),
-        Err(error) if is_absent(&error) => Ok(false),
-        Err(error) => Err(DataDirError::io("read", path)(error)),
-    }
+pub fn exists(path: &Path) -> Result<bool, DirError> {
+    has_entry(path).map_err(DirError::io("read", path))
 }
 
 /// Whether there is something other than an empty directory.
-fn is_used(path: &Path) -> Result<bool, DataDirError> {
-    match fs::read_dir(path) {
-        Ok(mut entries) => Ok(entries.next().is_some()),
+fn is_used(path: &Path) -> Result<bool, DirError> {
+    match fs::list(path) {
+        Ok(entries) => Ok(!entries.is_empty()),
         Err(error) if is_absent(&error) => exists(path),
-        Err(error) => Err(DataDirError::io("read", path)(error)),
+        Err(error) => Err(DirError::io("read", path)(error)),
     }
-}
-
-fn is_absent(error: &io::Error) -> bool {
-    matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory)
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use quorate_testkit::TempDir;
 
     use super::*;
@@ -166,10 +161,13 @@ mod tests {
             ("member/snap/db member/quorate.new/identity", Layout::Etcd),
             (
                 "member/wal/0.wal member/quorate.new/etcd/snap/db",
-                Layout::Converting,
+                Layout::Changing(Operation::Conversion),
             ),
-            ("identity quorate-moving/", Layout::Moving),
-            ("store quorate-moving/quorate/identity", Layout::Moving),
+            ("identity quorate-moving/", Layout::Changing(Operation::Nesting)),
+            (
+                "store quorate-moving/quorate/identity",
+                Layout::Changing(Operation::Nesting),
+            ),
         ] {
             assert_eq!(layout(entries), Some(expected), "{entries}");
         }

@@ -1,47 +1,13 @@
-//! Finds data directories of etcd, and says how to take one over.
+//! Says how to take over a data directory of etcd.
 
 use std::fmt::Write;
-use std::io;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+
+use quorate_dir::names::MEMBER;
 
 use crate::flags::Values;
 use crate::output::shell_word;
 use crate::settings::Settings;
-
-/// The directory in which etcd keeps everything: its store in `snap`, and the log in `wal` unless a flag
-/// moves that elsewhere.
-const MEMBER: &str = "member";
-
-fn has_store(member: &Path) -> bool {
-    member.join("snap/db").is_file()
-}
-
-/// The data directory of etcd at `dir`, or around it if `dir` is its `member` directory. The path is
-/// absolute.
-pub fn at(dir: &Path) -> io::Result<Option<PathBuf>> {
-    let dir: PathBuf = std::path::absolute(dir)?.components().collect();
-    if has_store(&dir.join(MEMBER)) {
-        return Ok(Some(dir));
-    }
-    let around = dir.parent().filter(|_| dir.ends_with(MEMBER));
-    Ok(has_store(&dir).then(|| around.unwrap_or(&dir).to_owned()))
-}
-
-/// The data directories of etcd in `dir`.
-pub fn below(dir: &Path) -> io::Result<Vec<PathBuf>> {
-    let mut found = Vec::new();
-    for entry in dir.read_dir()? {
-        found.extend(at(&entry?.path())?);
-    }
-    found.sort();
-    Ok(found)
-}
-
-/// The names of some directories.
-pub fn names(dirs: &[PathBuf]) -> String {
-    let names: Vec<String> = dirs.iter().map(|dir| dir.display().to_string()).collect();
-    names.join(", ")
-}
 
 /// Says with which command a server that has these settings takes over the data in `dir`.
 pub fn how_to_take_over(dir: &Path, values: &Values, settings: &Settings) -> String {

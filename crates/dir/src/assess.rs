@@ -1,36 +1,34 @@
-//! What a data directory holds before a start.
+//! What the supervisor needs to know about a data directory before a start: the [inspection](inspect), combined with
+//! what earlier starts of this process have shown.
 
 use std::collections::BTreeMap;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_base::{Disk, LogId, NodeId};
-use quorate_dir::identity::Identity;
-use quorate_dir::kind::Kind;
-use quorate_dir::lock::{Directory, open_directory};
-use quorate_dir::log::{open_log, unusable};
-use quorate_dir::names::{Role, is_segment};
-use quorate_dir::{StartError, former_witness, history, refused};
 use quorate_env::fs;
 use quorate_node::history::{History, HistoryFile};
-use quorate_node::rejoin::{Data, Files, View};
+use quorate_node::rejoin::{Data, View};
 use quorate_node::repair::Ledger;
-use quorate_node::supervisor::{Request, Source};
+use quorate_node::supervisor::{Cause, Fault, Request, Source};
 use quorate_node::{Boot, Survey};
+use quorate_raft::Membership;
 use quorate_wal::Intact;
 
-use super::{Cause, Fault};
-use crate::config::Config;
-use crate::host::work::blocking;
-use crate::lifecycle::found::check_complete;
-use crate::lifecycle::recover::{check_finished, is_interrupted};
-use crate::membership::Membership;
+use crate::identity::Identity;
+use crate::inspect::{Contents, inspect};
+use crate::kind::Kind;
+use crate::lock::{Directory, open_directory};
+use crate::log::{open_log, unusable};
+use crate::names::{IDENTITY, Role, is_segment};
+use crate::operation::Operation;
+use crate::{StartError, former_witness, history, refused};
 
-/// The state of a data directory.
+/// The result of [`Context::assess`].
 #[derive(Default)]
-pub(super) struct Found {
+pub struct Assessment {
+    /// Whether the member may start on its data.
     pub data: Data,
     /// Why the data is unusable.
     pub loss: Option<Fault>,
@@ -42,6 +40,7 @@ pub(super) struct Found {
     pub last: LogId,
     /// The cluster in its identity, or else in the file with its history.
     pub cluster: Option<u64>,
+    /// The history that its data belongs to.
     pub history: History,
     /// Its state does not belong to its log, or has differed from another member's.
     pub is_mismatched: bool,
@@ -59,44 +58,28 @@ pub(super) struct Found {
     pub id: Option<fs::FileId>,
 }
 
-impl Found {
+impl Assessment {
     /// Whether a member's data has since been mounted or put at this path.
     pub fn is_outdated(&self, dir: &Path) -> bool {
-        fs::metadata(dir).is_ok_and(|now| Some(now.id) != self.id) && fs::exists(&dir.join("identity"))
-    }
-}
-
-/// Waits until the directory's files have stopped changing, since an operator may still be copying them.
-pub(super) async fn settled(dir: &Path) {
-    const QUIET: Duration = Duration::from_secs(5);
-    let mut before = None;
-    loop {
-        let dir = dir.to_owned();
-        let files = blocking(move || {
-            let names = list(&dir).unwrap_or_default().into_iter();
-            BTreeMap::from_iter(names.map(|name| (name.clone(), fs::metadata(&dir.join(name)).ok())))
-        });
-        let files = Some(files.await);
-        if files == before {
-            return;
-        }
-        before = files;
-        tokio::time::sleep(QUIET).await;
+        fs::metadata(dir).is_ok_and(|now| Some(now.id) != self.id) && fs::exists(&dir.join(IDENTITY))
     }
 }
 
 /// What a process knows before it looks at its directory.
-pub(super) struct Inspection {
+pub struct Context {
+    /// The directory.
     pub dir: PathBuf,
+    /// The feature level that the process supports.
     pub features: u32,
     /// Why the data is unusable, if a start or a run has shown that.
     pub loss: Option<Fault>,
-    /// The next start might not notice the loss.
+    /// A later process might not notice the loss, so it must be recorded in the directory.
     pub forbids_restart: bool,
+    /// The operator's request for a recovery.
     pub request: Option<Request>,
     /// The process carries out the request if that names its member.
     pub has_recoverer: bool,
-    /// It has neither done nor declined that yet.
+    /// The process has neither carried out nor declined the request yet.
     pub may_recover: bool,
 }
 
@@ -108,29 +91,20 @@ fn source(identity: &Identity, log: Survey, disk: &dyn Disk, dir: &Path) -> Opti
     (!view.config.voters.is_empty()).then_some(Source { view, can_start })
 }
 
-/// The addresses of the members that the log lists. This repairs nothing, so that the start finds and reports any damage.
-pub(super) async fn logged_addresses(found: &Found, config: &Config) -> Vec<String> {
-    let (locked, dir) = (found.locked.clone(), config.data_dir.clone());
-    let membership = blocking(move || {
-        let ((disk, _lock), mut log) = (locked?, Boot::new());
-        let identity = Identity::read(&*disk, &dir).ok()??;
-        let visit = &mut |intact| {
-            if let Intact::Record(record) = intact {
-                log.record(record);
-            }
-        };
-        quorate_wal::read_intact(&*disk, identity.log(), visit).ok()?;
-        Some(Membership::of(&log.survey().ok()?.config))
-    });
-    let members = membership
-        .await
-        .into_iter()
-        .flat_map(|it| it.members.into_values());
-    members.flat_map(|member| member.addresses).collect()
+/// The membership at the end of the log. This repairs nothing, so that the start finds and reports any damage.
+pub fn logged_membership(disk: &dyn Disk, dir: &Path) -> Option<Membership> {
+    let (identity, mut log) = (Identity::read(disk, dir).ok()??, Boot::new());
+    let visit = &mut |intact| {
+        if let Intact::Record(record) = intact {
+            log.record(record);
+        }
+    };
+    quorate_wal::read_intact(disk, identity.log(), visit).ok()?;
+    Some(log.survey().ok()?.config)
 }
 
 /// An error that no new ID would fix.
-type Blocker = (Fault, Box<StartError>);
+pub type Blocker = (Fault, Box<StartError>);
 
 fn blocker(error: StartError) -> Blocker {
     let mut fault = error.fault();
@@ -140,9 +114,9 @@ fn blocker(error: StartError) -> Blocker {
     (fault, Box::new(error))
 }
 
-impl Inspection {
+impl Context {
     /// Says what the directory holds. The log is read only if the data is unusable, or its cluster is to be recovered.
-    pub fn run(&self) -> Result<Found, Blocker> {
+    pub fn assess(&self) -> Result<Assessment, Blocker> {
         let dir = &self.dir;
         let unreadable = StartError::io(format!("read the data directory {}", dir.display()));
         let mut names = match list(dir) {
@@ -150,12 +124,12 @@ impl Inspection {
             names => names.map_err(unreadable).map_err(blocker)?,
         };
         names.retain(|name| Role::Evidence.includes(name));
-        let mut found = Found {
+        let mut found = Assessment {
             loss: self.loss.clone(),
-            has_data: names.iter().any(|name| !fs::is_dir(&dir.join(name))),
-            ..Found::default()
+            ..Assessment::default()
         };
-        if crate::lifecycle::found::is_unfinished(dir) || !names.is_empty() {
+        // A directory without a member's files is not locked, since that would create it or leave a file in another program's.
+        if Operation::Restore.is_unfinished(dir) || !names.is_empty() {
             let (disk, lock) = open_directory(dir).map_err(blocker)?;
             found.id = fs::metadata(dir).ok().map(|it| it.id);
             self.read_files(&mut found, &disk)?;
@@ -176,34 +150,32 @@ impl Inspection {
                 .is_some_and(|request| request.source == identity.name())
     }
 
-    fn read_files(&self, found: &mut Found, disk: &Arc<dyn Disk>) -> Result<(), Blocker> {
+    fn read_files(&self, found: &mut Assessment, disk: &Arc<dyn Disk>) -> Result<(), Blocker> {
         let dir = &self.dir;
-        let identity = Identity::read(&**disk, dir);
-        let readable = identity.as_ref().ok().and_then(Option::as_ref);
-        // It may have the new cluster's ID already.
-        if self.may_recover && is_interrupted(dir) && readable.is_some_and(|it| self.is_source(it)) {
-            found.resumes_recovery = true;
-            return Ok(());
+        let mut contents = inspect(&**disk, dir, &[]).map_err(blocker)?;
+        if let Contents::Interrupted(operation) = contents {
+            // The source of a requested recovery resumes that. Its identity may already have the new cluster's ID.
+            contents = inspect(&**disk, dir, &[Operation::Recovery]).map_err(blocker)?;
+            if self.may_recover && matches!(contents, Contents::Member(it) if self.is_source(&it)) {
+                (found.has_data, found.resumes_recovery) = (true, true);
+                return Ok(());
+            }
+            let error = operation.refusal(dir);
+            return Err((Fault::new(Cause::Unfinished, &error), Box::new(error)));
         }
-        // The operator must complete these.
-        check_complete(&**disk, dir)
-            .and_then(|()| check_finished(&**disk, dir))
-            .and_then(|()| crate::lifecycle::salvage::check_finished(&**disk, dir))
-            .map_err(|error| match error {
-                StartError::Boot { .. } => (Fault::new(Cause::Unfinished, &error), Box::new(error)),
-                error => blocker(error),
-            })?;
+        found.has_data = !matches!(contents, Contents::Empty);
         Kind::OneGroup.claim(&**disk, dir, false).map_err(blocker)?;
         // Without a readable history, nothing is proven about the data, and so it is kept.
         if let Ok(Some(file)) = HistoryFile::load(&**disk)
-            && readable.is_none_or(|identity| history::belongs_to(&file, identity))
+            && !matches!(&contents, Contents::Member(identity) if !history::belongs_to(&file, identity))
         {
             found.is_mismatched = file.provenance.is_disputed;
             (found.cluster, found.history) = (Some(file.cluster), file.provenance.history);
         }
-        let loss = match identity {
-            Ok(Some(identity)) => return self.read_member(found, identity, disk),
-            Ok(None) if found.has_data => {
+        let loss = match contents {
+            Contents::Member(identity) => return self.read_member(found, *identity, disk),
+            Contents::Interrupted(_) => unreachable!("that was dealt with above"),
+            Contents::Remains => {
                 let why = format!(
                     "the data directory {} contains member data, but its 'identity' file is missing (a copy of that \
                      file may be put back)",
@@ -211,8 +183,9 @@ impl Inspection {
                 );
                 Fault::new(Cause::Damaged, why)
             }
-            Ok(None) => Fault::new(Cause::Damaged, format!("{} has no identity file", dir.display())),
-            Err(error) => Some(error.fault())
+            // Only data that was moved aside is left.
+            Contents::Empty => Fault::new(Cause::Damaged, format!("{} has no identity file", dir.display())),
+            Contents::Unreadable(error) => Some(error.fault())
                 .filter(Fault::is_loss)
                 .ok_or_else(|| blocker(error))?,
         };
@@ -222,7 +195,7 @@ impl Inspection {
 
     fn read_member(
         &self,
-        found: &mut Found,
+        found: &mut Assessment,
         mut identity: Identity,
         disk: &Arc<dyn Disk>,
     ) -> Result<(), Blocker> {
@@ -235,13 +208,17 @@ impl Inspection {
         }
         found.owner = Some((identity.cluster(), identity.member()));
         (found.cluster, found.members) = (Some(identity.cluster()), identity.members());
-        let mut files = Files::default();
-        (files.joins, files.is_founded) = (identity.joins(), identity.founded());
-        files.is_written = quorate_wal::is_written(&**disk).unwrap_or(true);
-        files.has_log = list(dir).is_ok_and(|names| names.iter().any(|name| is_segment(name)));
         let refusal = refused::check(&**disk, dir, identity.incarnation()).err();
-        files.is_refused = refusal.is_some();
-        found.data = files.data();
+        // Only an initial member that provably has never written an entry is empty, and may bootstrap a cluster. Any other
+        // tries to start, which reports a rejection and a log that is missing or unreadable.
+        let has_log = list(dir).is_ok_and(|names| names.iter().any(|name| is_segment(name)));
+        let may_have_written =
+            quorate_wal::is_written(&**disk).unwrap_or(true) || (identity.founded() && !has_log);
+        found.data = if may_have_written || identity.joins() || refusal.is_some() {
+            Data::Intact
+        } else {
+            Data::Empty
+        };
         // A start reports every record as a rejection.
         if let Some(loss) = found.loss.as_mut().filter(|loss| loss.cause == Cause::Rejected)
             && let Some(StartError::Refused { why: record, .. }) = &refusal
@@ -311,7 +288,8 @@ impl Inspection {
     }
 }
 
-pub(super) fn list(dir: &Path) -> io::Result<Vec<String>> {
+/// The names of all entries of `dir`.
+pub fn list(dir: &Path) -> io::Result<Vec<String>> {
     let names = fs::list(dir)?.into_iter();
     Ok(names.map(|name| name.to_string_lossy().into_owned()).collect())
 }

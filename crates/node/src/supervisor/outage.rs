@@ -3,8 +3,7 @@
 use quorate_base::{LogId, NodeId};
 use quorate_raft::quorum::{has_quorum, has_quorum_with_witness};
 
-use super::ids::describe;
-use super::{Applicant, Data, Reply, View, is_successor, place_of};
+use crate::rejoin::{Applicant, Data, Reply, View, describe, is_successor, place_of};
 
 /// A cluster whose running members are no quorum.
 #[derive(Clone, Debug, PartialEq, Eq)]

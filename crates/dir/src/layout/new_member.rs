@@ -1,46 +1,38 @@
 //! Whether a new member may be created in a data directory. A server that starts among the files of another
 //! program looks healthy but is empty. An operator who expects data there must get an error instead.
 
-use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use quorate::files::{Role, is_segment};
+use quorate_env::fs;
 
-use super::layout::{IDENTITY, Layout, MEMBER, NODE};
-use super::{DataDirError, guard, pending};
-use crate::client::Failure;
-use crate::etcd_dir;
-use crate::flags::{Program, Values};
-use crate::settings::Settings;
-
-/// Not an `ETCD_` variable, of which older images would warn.
-const VOLUME_VARIABLE: &str = "QUORATE_REFUSE_ETCD_VOLUME";
+use super::{Layout, Program, etcd, guard};
+use crate::DirError;
+use crate::foreign::foreign;
+use crate::names::{BOOTS, IDENTITY, MEMBER, NODE, Role, STORE, is_segment};
+use crate::operation::{Operation, is_absent, reservation};
+use crate::server::Flags;
 
 /// Returns the directory for the node's files, if there is no `identity` to show it: the one with the remains of a member,
-/// which the supervisor judges, or else a new one. Files that this server writes to (`--log-outputs`, or redirected standard
-/// output and standard error) do not count.
-pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<PathBuf, DataDirError> {
-    let dir = &settings.data_dir;
-    let unreadable = || DataDirError::io("read the data directory", dir);
-    let etcds = |found: &Path| DataDirError::Etcd {
-        dir: dir.clone(),
-        how: etcd_dir::how_to_take_over(found, values, settings),
+/// which the supervisor judges, or else a new one.
+pub(crate) fn node_dir(dir: &Path, layout: Layout, flags: &Flags) -> Result<PathBuf, DirError> {
+    let unreadable = || DirError::io("read the data directory", dir);
+    let etcds = |found: &Path| DirError::Etcd {
+        dir: dir.to_owned(),
+        found: found.to_owned(),
     };
-    if let Some(found) = etcd_dir::at(dir).map_err(unreadable())? {
+    if let Some(found) = etcd::at(dir).map_err(unreadable())? {
         return Err(etcds(&found));
     }
-    if !settings.joins {
+    if !flags.joins {
         check_parent(dir)?;
     }
     let mut found = entries(dir, layout)?;
-    let real = |path: &Path| path.canonicalize().ok();
-    let logs = values.get("log-outputs").split(',');
-    let own = logs.chain(["/dev/stdout", "/dev/stderr"]);
-    let own: Vec<_> = own.map(|path| real(Path::new(path.trim()))).collect();
-    found.retain(|path| real(path).is_none() || !own.contains(&real(path)));
-    let node_dir = layout.node_dir(dir, values.program)?;
+    let id = |path: &PathBuf| fs::metadata(path).ok().map(|file| file.id);
+    let own = Vec::from_iter(flags.outputs.iter().filter_map(id));
+    found.retain(|path| id(path).is_none_or(|id| !own.contains(&id)));
+    let node_dir = layout.node_dir(dir, flags.program)?;
     // Among another program's files, a name such as `peers` proves nothing.
-    let is_shared = !values.rejoins()
+    let is_shared = !flags.rejoins
         && found.iter().any(|path| {
             let name = path.file_name().unwrap_or_default().to_string_lossy();
             !Role::Server.includes(&name) && !Role::Evidence.includes(&name) && !guard::is_guard(path)
@@ -54,26 +46,26 @@ pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<
     if found.is_empty() {
         return Ok(node_dir);
     }
-    let as_etcd = values.program == Program::Etcd;
-    let mut below = etcd_dir::below(dir).map_err(unreadable())?;
+    let as_etcd = flags.program == Program::Etcd;
+    let mut below = etcd::below(dir).map_err(unreadable())?;
     if as_etcd {
         // A renamed `member` was set aside on purpose, and a member that joins starts no empty cluster.
-        below.retain(|found| !settings.joins && found.join(MEMBER).is_dir());
+        below.retain(|found| !flags.joins && fs::is_dir(&found.join(MEMBER)));
     }
     match &below[..] {
         [] => {}
         [found] => return Err(etcds(found)),
         several => {
-            let (dir, names) = (dir.clone(), etcd_dir::names(several));
-            return Err(DataDirError::SeveralEtcds { dir, names });
+            let (dir, names) = (dir.to_owned(), etcd::names(several));
+            return Err(DirError::SeveralEtcds { dir, names });
         }
     }
     // Under etcd's name, a launcher may keep files at the top level, so only a log or a store counts there.
-    if has_file(dir, |name| name == "store" || is_segment(name)) {
-        return Ok(dir.clone());
+    if has_file(dir, |name| name == STORE || is_segment(name)) {
+        return Ok(dir.to_owned());
     }
     if as_etcd {
-        check_path(dir, &found, settings.joins)?;
+        check_path(dir, &found, flags.joins)?;
         // As in etcd, only `member` belongs to the server. Launchers keep their own files beside it.
         let (inside, beside): (Vec<_>, Vec<_>) = found
             .into_iter()
@@ -87,36 +79,27 @@ pub fn node_dir(layout: Layout, values: &Values, settings: &Settings) -> Result<
         }
         found = inside;
     }
-    Err(DataDirError::Foreign {
-        dir: dir.clone(),
+    Err(DirError::Foreign {
+        dir: dir.to_owned(),
         names: first_few(dir, &found),
     })
 }
 
-/// Whether the chart has asked for [`check_volume`]. It cannot use a flag, which older images would reject.
-pub fn is_volume_checked() -> Result<bool, Failure> {
-    match std::env::var_os(VOLUME_VARIABLE).unwrap_or_default().to_str() {
-        Some("true") => Ok(true),
-        Some("false" | "") => Ok(false),
-        _ => Err(Failure::usage(format!("{VOLUME_VARIABLE} must be true or false"))),
-    }
-}
-
 /// Refuses an empty cluster on a volume of Bitnami's etcd chart, whose claims have the same names as our chart's.
 /// That chart uses the directory `data` of a volume, and ours uses one beside it.
-pub fn check_volume(dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn check_volume(dir: &Path) -> Result<(), DirError> {
     let theirs = dir.with_file_name("data");
     // etcd's directories are private, and its pods may have run as another user.
-    match theirs.join("member/snap/db").metadata() {
-        Ok(_) => Err(DataDirError::BesideEtcd(theirs)),
-        Err(error) if matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => Ok(()),
-        Err(error) => Err(DataDirError::io("look for etcd's data in", &theirs)(error)),
+    match fs::metadata(&theirs.join("member/snap/db")) {
+        Ok(_) => Err(DirError::BesideEtcd(theirs)),
+        Err(error) if is_absent(&error) => Ok(()),
+        Err(error) => Err(DirError::io("look for etcd's data in", &theirs)(error)),
     }
 }
 
 /// Whether `dir` has no `identity`, but a file which shows that a member has run there.
 pub fn has_remains(dir: &Path) -> bool {
-    !dir.join(IDENTITY).exists()
+    !fs::exists(&dir.join(IDENTITY))
         && has_file(dir, |name| {
             Role::Server.includes(name) && Role::Evidence.includes(name)
         })
@@ -124,13 +107,13 @@ pub fn has_remains(dir: &Path) -> bool {
 
 /// [`entries`] reports a directory that cannot be read.
 fn has_file(dir: &Path, is_wanted: impl Fn(&str) -> bool) -> bool {
-    let mut entries = dir.read_dir().into_iter().flatten().flatten();
-    entries.any(|entry| entry.file_name().to_str().is_some_and(&is_wanted) && entry.path().is_file())
+    let mut names = fs::list(dir).into_iter().flatten();
+    names.any(|name| name.to_str().is_some_and(&is_wanted) && fs::is_file(&dir.join(name)))
 }
 
 /// Refuses a new member inside the data directory of another. A restore to the mount point of a volume leads to
 /// that, if the server uses a directory in the volume.
-fn check_parent(dir: &Path) -> Result<(), DataDirError> {
+fn check_parent(dir: &Path) -> Result<(), DirError> {
     let parent = match dir.file_name().and(dir.parent()) {
         None => return Ok(()),
         Some(parent) if parent.as_os_str().is_empty() => Path::new("."),
@@ -138,44 +121,44 @@ fn check_parent(dir: &Path) -> Result<(), DataDirError> {
     };
     // The parent need not be readable, and may have unrelated files.
     let has_member = |node_dir: PathBuf| {
-        [IDENTITY, "boots"]
+        [IDENTITY, BOOTS]
             .iter()
-            .all(|file| node_dir.join(file).exists())
+            .all(|file| fs::exists(&node_dir.join(file)))
     };
     if has_member(parent.to_owned()) || has_member(parent.join(MEMBER).join(NODE)) {
-        return Err(DataDirError::WrongLevel {
+        return Err(DirError::WrongLevel {
             dir: dir.to_owned(),
             data: parent.to_owned(),
             meant: parent.to_owned(),
         });
     }
-    if quorate::is_unfinished(parent) {
-        return Err(DataDirError::Unfinished(parent.to_owned()));
+    if Operation::Restore.is_unfinished(parent) {
+        return Err(DirError::Unfinished(parent.to_owned()));
     }
-    if let Ok(Some(evidence)) = pending::marker(parent) {
+    if let Ok(Some(evidence)) = reservation::marker(parent) {
         let dir = parent.to_owned();
-        return Err(DataDirError::Pending { dir, evidence });
+        return Err(DirError::Pending { dir, evidence });
     }
     Ok(())
 }
 
 /// Refuses a path that is one level off: `dir` has the data directory of a member in it, or is its `member`.
 /// A renamed `member` in `dir` was set aside on purpose, and a member that `joins` starts no empty cluster.
-fn check_path(dir: &Path, entries: &[PathBuf], joins: bool) -> Result<(), DataDirError> {
-    let wrong = |data: &Path, meant: PathBuf| DataDirError::WrongLevel {
+fn check_path(dir: &Path, entries: &[PathBuf], joins: bool) -> Result<(), DirError> {
+    let wrong = |data: &Path, meant: PathBuf| DirError::WrongLevel {
         dir: dir.to_owned(),
         data: data.to_owned(),
         meant,
     };
     let has_data = |path: &&PathBuf| match Layout::of(path) {
         // A launcher's directory need not be readable.
-        Ok(Layout::Empty | Layout::Etcd) | Err(DataDirError::Io { .. }) => false,
+        Ok(Layout::Empty | Layout::Etcd) | Err(DirError::Io { .. }) => false,
         Ok(_) | Err(_) => true,
     };
     let beside = entries.iter().filter(|path| path.parent() == Some(dir));
     for data in beside.filter(has_data) {
         if data.ends_with(NODE) {
-            let real = dir.canonicalize().map_err(DataDirError::io("read", dir))?;
+            let real = fs::canonicalize(dir).map_err(DirError::io("read", dir))?;
             if let Some(parent) = real.parent().filter(|_| real.ends_with(MEMBER)) {
                 return Err(wrong(data, parent.to_owned()));
             }
@@ -189,15 +172,15 @@ fn check_path(dir: &Path, entries: &[PathBuf], joins: bool) -> Result<(), DataDi
 
 /// The entries of `dir` that are neither the system's nor left by a node that never wrote its identity. For
 /// `member`, these are the entries in it.
-pub fn entries(dir: &Path, layout: Layout) -> Result<Vec<PathBuf>, DataDirError> {
-    let list = |dir: &Path| quorate::foreign(dir).map_err(DataDirError::io("read the data directory", dir));
+pub(crate) fn entries(dir: &Path, layout: Layout) -> Result<Vec<PathBuf>, DirError> {
+    let list = |dir: &Path| foreign(dir).map_err(DirError::io("read the data directory", dir));
     let mut found = list(dir)?;
     let member = dir.join(MEMBER);
     if layout != Layout::Empty {
         return Ok(found);
     }
     for inner in [member.clone(), member.join(NODE)] {
-        if found.contains(&inner) && inner.is_dir() && !inner.join(IDENTITY).exists() {
+        if found.contains(&inner) && fs::is_dir(&inner) && !fs::exists(&inner.join(IDENTITY)) {
             found.retain(|path| *path != inner);
             found.extend(list(&inner)?);
         }

@@ -5,26 +5,26 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_base::disk::replace_file;
 use quorate_base::{Disk, DiskFile};
-use quorate_dir::StartError;
-use quorate_dir::displaced::placeholders::finish_salvage;
-use quorate_dir::names::{SALVAGED, SALVAGING as MARKER, SET_ASIDE, is_segment};
 
-const STAGING: &str = "quorate-salvaging.new";
+use super::Operation;
+use crate::StartError;
+use crate::names::{SALVAGING, SET_ASIDE, is_segment};
 
 /// The content of the marker: the cluster's ID in little-endian order, and one byte for each flag.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Marker {
+pub struct Marker {
     /// The cluster that the operator has confirmed.
     pub cluster: u64,
+    /// The state machine is damaged too, and is set aside with the log.
     pub replaces_machine: bool,
     /// All damaged files have the prefix.
     has_moved: bool,
 }
 
 impl Marker {
-    pub(super) fn new(cluster: u64, replaces_machine: bool) -> Marker {
+    /// The marker of a salvage that has yet to begin.
+    pub fn new(cluster: u64, replaces_machine: bool) -> Marker {
         Marker {
             cluster,
             replaces_machine,
@@ -32,15 +32,15 @@ impl Marker {
         }
     }
 
-    pub(super) fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Marker>, StartError> {
-        let mut bytes = [0; 10];
-        match disk
-            .open(MARKER, false)
-            .and_then(|file| file.read_at(0, &mut bytes))
-        {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            read => read.map_err(StartError::io(format!("read {}", dir.join(MARKER).display())))?,
-        }
+    /// The marker of an interrupted salvage.
+    pub fn read(disk: &dyn Disk, dir: &Path) -> Result<Option<Marker>, StartError> {
+        let failed = || StartError::io(format!("read {}", dir.join(SALVAGING).display()));
+        let Some(content) = Operation::Salvage.read(disk).map_err(failed())? else {
+            return Ok(None);
+        };
+        let bytes: [u8; 10] = *content
+            .first_chunk()
+            .ok_or_else(|| failed()(io::ErrorKind::UnexpectedEof.into()))?;
         let [cluster @ .., replaces_machine, has_moved] = bytes;
         Ok(Some(Marker {
             cluster: u64::from_le_bytes(cluster),
@@ -51,26 +51,15 @@ impl Marker {
 
     fn write(self, disk: &dyn Disk) -> io::Result<()> {
         let flags = [self.replaces_machine, self.has_moved].map(u8::from);
-        replace_file(
-            disk,
-            MARKER,
-            STAGING,
-            &[&self.cluster.to_le_bytes()[..], &flags].concat(),
-        )
-    }
-
-    /// Ends the salvage. After the rename, a start or any tool can do the rest.
-    pub(super) fn finish(disk: &dyn Disk) -> io::Result<()> {
-        disk.rename(MARKER, SALVAGED)?;
-        finish_salvage(disk, &disk.list()?)
+        Operation::Salvage.begin(disk, &[&self.cluster.to_le_bytes()[..], &flags].concat())
     }
 
     /// Leaves the directory without a log, and without a damaged state machine.
-    pub(super) fn set_aside(self, disk: &dyn Disk, machine_files: &[&str]) -> io::Result<Marker> {
+    pub fn set_aside(self, disk: &dyn Disk, machine_files: &[&str]) -> io::Result<Marker> {
         let names = disk.list()?;
         let is_damaged =
             |name: &str| is_segment(name) || self.replaces_machine && machine_files.contains(&name);
-        if !names.iter().any(|name| name == MARKER) {
+        if !names.iter().any(|name| name == SALVAGING) {
             let is_former = |name: &&String| {
                 let name = name.strip_prefix(SET_ASIDE);
                 name.is_some_and(|name| is_segment(name) || machine_files.contains(&name))
@@ -98,20 +87,12 @@ impl Marker {
     }
 }
 
-/// Refuses a directory whose salvage has not finished.
-pub(crate) fn check_finished(disk: &dyn Disk, dir: &Path) -> Result<(), StartError> {
-    Marker::read(disk, dir)?.map_or(Ok(()), |_| {
-        Err(StartError::Boot {
-            dir: dir.to_owned(),
-            why: "a salvage of this directory did not finish: run the salvage again".into(),
-        })
-    })
-}
-
 /// The damaged files under their own names, wherever a salvage has left them. They can only be read.
 #[derive(Debug)]
-pub(super) struct SetAside {
+pub struct SetAside {
+    /// The directory.
     pub disk: Arc<dyn Disk>,
+    /// The marker of the salvage, if it has begun.
     pub marker: Option<Marker>,
 }
 
@@ -154,10 +135,13 @@ impl Disk for SetAside {
 
 #[cfg(test)]
 mod tests {
-    use quorate_dir::displaced::state::{StateDisk, put_back};
+    use crate::displaced::state::{StateDisk, put_back};
+    use quorate_base::disk::replace_file;
     use quorate_testkit::disk::{Fault, MemDisk};
 
     use super::*;
+    use crate::inspect::{Contents, inspect};
+    use crate::names::SALVAGED;
 
     const SEGMENT: &str = "wal-0000000000000001";
     const KEPT: &str = "wal-0000000000000001.kept";
@@ -168,7 +152,7 @@ mod tests {
         let marker = Marker::read(disk, Path::new("")).map_err(io::Error::other)?;
         marker.unwrap_or(Marker::new(1, false)).set_aside(disk, &[])?;
         replace_file(disk, SEGMENT, "wal-prepare", b"new")?;
-        Marker::finish(disk)
+        Operation::Salvage.finish(disk)
     }
 
     #[test]
@@ -180,7 +164,9 @@ mod tests {
             for seed in 0..16 {
                 let medium = medium.after_random_crash(seed);
                 // In between, the member may run and truncate its log.
-                if seed % 2 == 1 && check_finished(&medium, Path::new("")).is_ok() {
+                if seed % 2 == 1
+                    && !matches!(inspect(&medium, Path::new(""), &[]), Ok(Contents::Interrupted(_)))
+                {
                     let disk = StateDisk::new(medium.shared());
                     disk.recover();
                     disk.remove(SEGMENT).unwrap();

@@ -6,8 +6,11 @@
 
 use std::path::Path;
 
-use super::layout::Layout;
-use super::pending;
+use quorate_env::fs;
+
+use super::Layout;
+use crate::names::BOOTS;
+use crate::operation::{Operation, reservation};
 
 /// Where the data is, if that is not the default directory.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,9 +27,9 @@ pub fn find_elsewhere(base: &Path, default: &str, name: &str) -> Option<Elsewher
         let dir = base.join(name);
         // Other commands than a restore keep their scratch directories in the working directory.
         let evidence = if name == "." {
-            pending::marker
+            reservation::marker
         } else {
-            pending::evidence
+            reservation::evidence
         };
         has_data(&dir)
             || (matches!(Layout::of(&dir), Ok(Layout::Empty)) && matches!(evidence(&dir), Ok(Some(_))))
@@ -52,7 +55,7 @@ pub fn has_data(dir: &Path) -> bool {
     match Layout::of(dir) {
         Ok(Layout::Empty) | Err(_) => false,
         // Other programs have files named `identity`, too.
-        Ok(Layout::Flat) => dir.join("boots").exists() || quorate::is_unfinished(dir),
+        Ok(Layout::Flat) => fs::exists(&dir.join(BOOTS)) || Operation::Restore.is_unfinished(dir),
         Ok(_) => true,
     }
 }

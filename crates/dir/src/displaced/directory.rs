@@ -8,34 +8,26 @@ use std::path::Path;
 
 use quorate_base::Disk;
 use quorate_base::disk::{OUTVOTED, replace_file};
-use quorate_dir::displaced::state::{adopt_log, adopt_spare};
-use quorate_dir::identity::Identity;
-pub use quorate_dir::names::REPLACED;
-use quorate_dir::names::{KEPT, Role};
-use quorate_dir::{DirDisk, history};
 use quorate_env::fs;
 use quorate_node::displaced::{Content, Displaced, LogEnd, may_delete};
 use quorate_node::history::{FILE, History, HistoryFile, Provenance};
 use quorate_node::rejoin::{Data, View};
 
-use super::directory::{Found, list};
-
-/// In [`REPLACED`]: why the ID was replaced. It exists from when all files are moved until [`discard`].
-const CAUSE: &str = "rejoin-cause";
-/// In [`REPLACED`]: it exists while files are being moved there.
-const MOVING: &str = "rejoin-moving";
-/// In [`REPLACED`]: the data may have writes that the cluster lacks.
-const KEEP: &str = "rejoin-keep";
-/// In [`REPLACED`]: the cluster's history, which provably had all of this data. Without it, nothing is deleted.
-const PROOF: &str = "rejoin-proof";
-/// The server has this file until a new store holds the cluster's state.
-const JOINING: &str = "joining";
+use super::state::{adopt_log, adopt_spare};
+use crate::assess::{Assessment, list};
+use crate::identity::Identity;
+use crate::names::{
+    BOOTS, IDENTITY, JOINING, KEPT, LATER, LOCK, REJOIN_CAUSE as CAUSE, REJOIN_KEEP as KEEP,
+    REJOIN_PROOF as PROOF, REJOINING, REPLACED, Role,
+};
+use crate::operation::Operation;
+use crate::{DirDisk, history};
 
 /// Empties the directory for a new member of the cluster in `view`. With a `cause` this is a repair, which is recorded.
 /// The former ID is no longer a member, so whatever a crash leaves behind is rejected, and is then moved again.
-pub(super) fn set_aside(
+pub fn set_aside(
     dir: &Path,
-    found: Found,
+    found: Assessment,
     cause: Option<String>,
     view: &View,
     owns: fn(&str) -> bool,
@@ -47,18 +39,18 @@ pub(super) fn set_aside(
     let (root, aside) = (DirDisk::open(dir)?, dir.join(REPLACED));
     // An outvoted state is kept whatever becomes of the rest.
     let is_moved =
-        |name: &str| name != "LOCK" && !name.contains(OUTVOTED) && owns(name) && !fs::is_dir(&dir.join(name));
+        |name: &str| name != LOCK && !name.contains(OUTVOTED) && owns(name) && !fs::is_dir(&dir.join(name));
     let movable = || {
         let mut names = list(dir)?;
         names.retain(|name| has_files && is_moved(name));
-        // Without its identity, earlier releases would take the directory for another program's.
-        names.sort_by_key(|name| (name == "identity", name == "boots"));
+        // The identity goes last, so that a start after a crash still finds the former ID, and has it rejected.
+        names.sort_by_key(|name| (name == IDENTITY, name == BOOTS));
         Ok::<_, io::Error>(names)
     };
     let mut names = movable()?;
 
     // After a crash only a part of the files is left here, so the first attempt's decision stands.
-    let resumes = fs::try_exists(&aside.join(MOVING))?;
+    let resumes = Operation::Rejoin.marker_in(dir)?.is_some();
     let content = content(&root, &names, &found, view.cluster);
     let displaced = Displaced::Directory {
         content,
@@ -89,7 +81,7 @@ pub(super) fn set_aside(
         }
     }
     let copy = DirDisk::open(&aside)?;
-    copy.open(MOVING, true)?;
+    Operation::Rejoin.begin(&copy, &[])?;
     if is_ancestor {
         let mut provenance = Provenance::default();
         provenance.history = view.history.clone();
@@ -100,13 +92,13 @@ pub(super) fn set_aside(
     }
     copy.sync_dir()?;
     for name in &names {
-        if name == "identity" {
+        if name == IDENTITY {
             fs::sync_dir(&aside).and_then(|()| root.sync_dir())?;
         }
         // A start between two attempts may have created a file again.
         let mut target = aside.join(name);
         while fs::try_exists(&target)? {
-            target.as_mut_os_string().push(".later");
+            target.as_mut_os_string().push(LATER);
         }
         fs::rename(&dir.join(name), &target)?;
     }
@@ -115,8 +107,8 @@ pub(super) fn set_aside(
         None => cause,
     };
     replace_file(&copy, CAUSE, "rejoin-cause.new", text.as_bytes())?;
-    copy.remove(MOVING)?;
-    copy.sync_dir().and_then(|()| root.sync_dir())?;
+    Operation::Rejoin.finish(&copy)?;
+    root.sync_dir()?;
     if !names.is_empty() {
         tracing::warn!(to = %aside.display(), "moved the old data aside");
     }
@@ -143,13 +135,13 @@ fn read_proof(aside: &Path) -> Option<HistoryFile> {
 
 fn holds_data(names: &[String]) -> bool {
     let is_marker =
-        |name: &str| [CAUSE, MOVING, KEEP, PROOF].contains(&name.strip_suffix(".new").unwrap_or(name));
+        |name: &str| [CAUSE, REJOINING, KEEP, PROOF].contains(&name.strip_suffix(".new").unwrap_or(name));
     let is_bookkeeping = |name: &String| Role::Bookkeeping.includes(name) || is_marker(name);
     !names.iter().all(is_bookkeeping)
 }
 
 /// What the files `names` contain, for a member of `cluster`.
-fn content(disk: &DirDisk, names: &[String], found: &Found, cluster: u64) -> Content {
+fn content(disk: &DirDisk, names: &[String], found: &Assessment, cluster: u64) -> Content {
     if !holds_data(names) {
         return Content::Nothing;
     }
@@ -210,7 +202,7 @@ pub fn unfinished(dir: &Path) -> io::Result<Option<String>> {
 }
 
 /// Deletes the data of the member's former ID if the cluster provably has all of it. Call this when the member has
-/// caught up and a [comparison](crate::Handle::compare_states) has confirmed its state. Other data is kept, because
+/// caught up and a comparison of the states has confirmed its state. Other data is kept, because
 /// it may be the only copy of acknowledged writes. Returns whether the data was deleted.
 ///
 /// # Errors
@@ -243,27 +235,27 @@ pub fn discard(dir: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_dir::identity::identity_in;
-    use quorate_dir::lock::open_directory;
+    use crate::inspect::identity_in;
+    use crate::lock::open_directory;
 
     use super::*;
-    use crate::testing::TempDir;
+    use quorate_testkit::TempDir;
 
     #[test]
     fn a_file_that_cannot_be_looked_up_is_not_taken_for_missing() {
-        for name in [MOVING, PROOF, "state"] {
+        for name in [REJOINING, PROOF, "state"] {
             let dir = TempDir::new();
             let (dir, aside) = (dir.path(), dir.path().join(REPLACED));
             std::fs::create_dir(&aside).unwrap();
             std::fs::write(dir.join("state"), "data").unwrap();
             // A link to itself fails every lookup, as a failing disk does.
             std::os::unix::fs::symlink(name, aside.join(name)).unwrap();
-            if name != MOVING {
-                std::fs::write(aside.join(MOVING), "").unwrap();
+            if name != REJOINING {
+                std::fs::write(aside.join(REJOINING), "").unwrap();
             }
-            let found = Found {
+            let found = Assessment {
                 locked: Some(open_directory(dir).unwrap()),
-                ..Found::default()
+                ..Assessment::default()
             };
             assert!(
                 set_aside(dir, found, None, &View::default(), |_| true).is_err(),

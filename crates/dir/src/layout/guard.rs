@@ -5,25 +5,23 @@
 //! checks at every start that it can write the file `member/.touch`, so that name is an empty directory. A file
 //! `member/snap` would stop etcd earlier, but releases up to 0.4.0 refuse it as another member's data.
 
-use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::Path;
 
-use quorate::{DirDisk, Disk};
+use quorate_base::Disk;
+use quorate_env::fs;
 
-use super::DataDirError;
 use super::default::has_data;
-use super::layout::MEMBER;
-use super::steps::sync_parent;
+use crate::names::{ETCD_PROBE, MEMBER};
+use crate::operation::step::sync_parent;
+use crate::{DirDisk, DirError};
 
-/// In [`MEMBER`].
-const PROBE: &str = ".touch";
 const NOTICE: &[u8] =
     b"This is a data directory of Quorate. This file keeps etcd from serving an empty store here.\n";
 
 /// Guards `dir`, which has a member's data.
-pub fn guard_against_etcd(dir: &Path) -> Result<(), DataDirError> {
-    create(dir).map_err(|source| DataDirError::Unguarded {
+pub fn guard_against_etcd(dir: &Path) -> Result<(), DirError> {
+    create(dir).map_err(|source| DirError::Unguarded {
         dir: dir.to_owned(),
         source,
     })
@@ -40,10 +38,10 @@ pub fn try_guard_against_etcd(dir: &Path) {
 
 fn create(dir: &Path) -> io::Result<()> {
     let member = dir.join(MEMBER);
-    if member.is_dir() {
-        let probe = member.join(PROBE);
+    if fs::is_dir(&member) {
+        let probe = member.join(ETCD_PROBE);
         // An etcd that was killed during its check has left a file.
-        if probe.is_file() {
+        if fs::is_file(&probe) {
             fs::remove_file(&probe)?;
         }
         return DirDisk::open(&probe).and_then(|_| sync_parent(&probe));
@@ -61,7 +59,7 @@ fn create(dir: &Path) -> io::Result<()> {
 /// Whether this is the guard of the flat layout, and not an operator's file. A full disk leaves it empty.
 pub fn is_guard(path: &Path) -> bool {
     path.ends_with(MEMBER)
-        && path.is_file()
+        && fs::is_file(path)
         && fs::read(path).is_ok_and(|content| NOTICE.starts_with(&content))
 }
 
@@ -69,10 +67,10 @@ pub fn is_guard(path: &Path) -> bool {
 pub fn remove(dir: &Path) -> io::Result<()> {
     let member = dir.join(MEMBER);
     if is_guard(&member) {
-        return fs::remove_file(member);
+        return fs::remove_file(&member);
     }
-    for dir in [member.join(PROBE), member] {
-        match fs::remove_dir(dir) {
+    for dir in [member.join(ETCD_PROBE), member] {
+        match fs::remove_dir(&dir) {
             Err(error) if error.kind() == ErrorKind::NotFound => {}
             removed => removed?,
         }

@@ -3,119 +3,92 @@
 //! The files are collected in a directory that becomes `member` with the last rename. The identity goes
 //! first, so that no release starts on a part of the files.
 
-use std::fs::{self, File};
-use std::io::ErrorKind;
 use std::path::Path;
 
-use quorate::files::{KEPT, REPLACED, Role};
-use rustix::fs::{Access, FlockOperation, access, flock};
-use rustix::io::Errno;
+use quorate_env::fs::{self, Lock};
 
-use super::{DataDirError, guard};
-use quorate_member::files::is_node_file;
-
-use super::layout::{IDENTITY, LOCK, Layout, MEMBER, MOVING, NODE, exists};
-use super::steps::Step;
+use super::step::Step;
+use crate::DirError;
+use crate::layout::{exists, guard};
+use crate::names::{IDENTITY, LOCK, MEMBER, NESTING, NODE, REPLACED, Role};
 
 /// Moves the files of a `Flat` directory. If that is not possible the directory stays flat, with a warning,
 /// since a member must be able to start on a full disk.
-pub fn begin(dir: &Path) -> Result<Layout, DataDirError> {
+pub(crate) fn begin(dir: &Path) -> Result<(), DirError> {
     let _lock = lock(dir)?;
-    if let Err(error) = make_room(dir) {
+    if let Err(error) = check_and_mark(dir) {
         tracing::warn!(
             %error,
             "keeping the member's files at the top level of the data directory; moving, copying or \
              deleting member/ does not affect them"
         );
-        return Ok(Layout::Flat);
+        return Ok(());
     }
     move_files(dir)
 }
 
-/// Completes the move in a `Moving` directory.
-pub fn resume(dir: &Path) -> Result<Layout, DataDirError> {
+/// Completes the move that was interrupted.
+pub(super) fn resume(dir: &Path) -> Result<(), DirError> {
     let _lock = lock(dir)?;
     move_files(dir)
 }
 
-fn move_files(dir: &Path) -> Result<Layout, DataDirError> {
+fn move_files(dir: &Path) -> Result<(), DirError> {
     steps(dir)?.iter().try_for_each(Step::run)?;
     tracing::warn!(
         to = %dir.join(MEMBER).join(NODE).display(),
         "moved the member's files: move them back before starting an earlier release"
     );
-    Ok(Layout::Nested)
+    Ok(())
 }
 
 /// Takes the lock that a server on the flat directory would hold.
-fn lock(dir: &Path) -> Result<Option<File>, DataDirError> {
+fn lock(dir: &Path) -> Result<Option<Lock>, DirError> {
     let path = dir.join(LOCK);
-    let file = match File::options().write(true).open(&path) {
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
-        opened => opened.map_err(DataDirError::io("lock", &path))?,
-    };
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => Ok(Some(file)),
-        Err(Errno::WOULDBLOCK) => Err(DataDirError::InUse(dir.to_owned())),
-        Err(error) => Err(DataDirError::io("lock", &path)(error.into())),
+    // An interrupted move may have taken the file along, and a new one would stay behind.
+    if !exists(&path)? {
+        return Ok(None);
+    }
+    match fs::lock(&path).map_err(DirError::io("lock", &path))? {
+        Lock::Busy(_) => Err(DirError::InUse(dir.to_owned())),
+        taken => Ok(Some(taken)),
     }
 }
 
-/// Does whatever may fail for a lasting reason, before any file is moved.
-fn make_room(dir: &Path) -> Result<(), DataDirError> {
+/// Does whatever may fail for a lasting reason, before any file is moved, and then creates the marker.
+fn check_and_mark(dir: &Path) -> Result<(), DirError> {
     for path in node_files(dir)?.into_iter().map(|name| dir.join(name)) {
         check_movable(&path)?;
     }
-    guard::remove(dir).map_err(DataDirError::io("replace", &dir.join(MEMBER)))?;
-    let moving = dir.join(MOVING);
+    guard::remove(dir).map_err(DirError::io("replace", &dir.join(MEMBER)))?;
+    let moving = dir.join(NESTING);
     Step::MakeDir(moving.join(NODE)).run().inspect_err(|_| {
         // Nothing is in them yet. If they stay, the next start tries the move again.
-        let _ = fs::remove_dir(moving.join(NODE));
+        let _ = fs::remove_dir(&moving.join(NODE));
         let _ = fs::remove_dir(&moving);
     })
 }
 
-fn check_movable(path: &Path) -> Result<(), DataDirError> {
+pub(crate) fn check_movable(path: &Path) -> Result<(), DirError> {
     // A relative link would point elsewhere afterwards.
-    if path.is_symlink() {
-        return Err(DataDirError::Link(path.to_owned()));
+    if fs::symlink_metadata(path).is_ok_and(|entry| entry.is_link) {
+        return Err(DirError::Link(path.to_owned()));
     }
     // Moving a directory changes its entry `..`.
-    if path.is_dir() {
-        access(path, Access::WRITE_OK).map_err(|error| DataDirError::io("move", path)(error.into()))?;
+    if fs::is_dir(path) {
+        fs::check_writable(path).map_err(DirError::io("move", path))?;
     }
     Ok(())
 }
 
 /// Whether a directory of this name has data that a rejoin or a recovery has replaced.
-fn is_kept(name: &str) -> bool {
+pub(crate) fn is_kept(name: &str) -> bool {
     name == REPLACED || Role::Kept.includes(name)
 }
 
-/// Moves the kept data that releases up to 0.4.0 have left at the top level of a `Nested` directory, where `doctor`
-/// does not see it. It gets the name of data that only an operator deletes.
-pub fn collect_kept(dir: &Path) -> Result<(), DataDirError> {
-    let node = dir.join(MEMBER).join(NODE);
-    let mut number = 1;
-    for name in node_files(dir)?.into_iter().filter(|name| is_kept(name)) {
-        let from = dir.join(name);
-        if !from.is_dir() {
-            continue;
-        }
-        check_movable(&from)?;
-        while exists(&node.join(format!("{KEPT}{number}")))? {
-            number += 1;
-        }
-        let to = node.join(format!("{KEPT}{number}"));
-        Step::Rename(from.clone(), to.clone()).run()?;
-        tracing::info!(from = %from.display(), to = %to.display(), "moved kept data");
-    }
-    Ok(())
-}
-
 /// What remains to be done.
-fn steps(dir: &Path) -> Result<Vec<Step>, DataDirError> {
-    let moving = dir.join(MOVING);
+fn steps(dir: &Path) -> Result<Vec<Step>, DirError> {
+    let moving = dir.join(NESTING);
     let node = moving.join(NODE);
     let mut steps = vec![Step::MakeDir(node.clone())];
     let files = node_files(dir)?.into_iter();
@@ -125,20 +98,16 @@ fn steps(dir: &Path) -> Result<Vec<Step>, DataDirError> {
 }
 
 /// The names of the node's files and its kept directories in `dir`: the identity first, the lock last.
-fn node_files(dir: &Path) -> Result<Vec<String>, DataDirError> {
+pub(crate) fn node_files(dir: &Path) -> Result<Vec<String>, DirError> {
     let mut names = Vec::new();
-    for entry in fs::read_dir(dir).map_err(DataDirError::io("read", dir))? {
-        let entry = entry.map_err(DataDirError::io("read", dir))?;
-        let is_own = if entry.path().is_dir() {
-            is_kept
+    for name in fs::list(dir).map_err(DirError::io("read", dir))? {
+        let Ok(name) = name.into_string() else { continue };
+        let is_own = if fs::is_dir(&dir.join(&name)) {
+            is_kept(&name)
         } else {
-            is_node_file
+            Role::Server.includes(&name)
         };
-        if let Ok(name) = entry.file_name().into_string()
-            && is_own(&name)
-        {
-            names.push(name);
-        }
+        names.extend(is_own.then_some(name));
     }
     names.sort_by_key(|name| (name != IDENTITY, name == LOCK));
     Ok(names)
@@ -146,9 +115,14 @@ fn node_files(dir: &Path) -> Result<Vec<String>, DataDirError> {
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+
     use quorate_testkit::TempDir;
 
     use super::*;
+    use crate::layout::Layout;
+    use crate::migrate::collect_kept;
+    use crate::operation::Operation;
 
     const FILES: [&str; 7] = [
         LOCK,
@@ -185,7 +159,11 @@ mod tests {
                 .iter()
                 .try_for_each(Step::run)
                 .unwrap();
-            assert_eq!(Layout::of(dir).unwrap(), Layout::Moving, "after {done}");
+            assert_eq!(
+                Layout::of(dir).unwrap(),
+                Layout::Changing(Operation::Nesting),
+                "after {done}"
+            );
             let is_whole = FILES.iter().all(|name| dir.join(name).exists());
             assert!(is_whole || !dir.join(IDENTITY).exists(), "after {done}");
 
@@ -193,7 +171,11 @@ mod tests {
             assert_eq!(Layout::of(dir).unwrap(), Layout::Nested);
             for name in FILES {
                 let moved = dir.join(MEMBER).join(NODE).join(name);
-                assert_eq!(fs::read_to_string(moved).unwrap(), name);
+                // The holder of the lock writes its process ID there.
+                assert!(
+                    fs::read_to_string(moved).unwrap() == name || name == LOCK,
+                    "{name}"
+                );
             }
             assert!(OPERATORS.iter().all(|name| dir.join(name).exists()));
             assert_eq!(fs::read_dir(dir).unwrap().count(), OPERATORS.len() + 1);
@@ -215,7 +197,8 @@ mod tests {
             keep(dir, name, name);
         }
         keep(dir, "quorate-kept-notes", "an operator's");
-        assert_eq!(begin(dir).unwrap(), Layout::Nested);
+        begin(dir).unwrap();
+        assert_eq!(Layout::of(dir).unwrap(), Layout::Nested);
         assert_eq!(names.map(kept), names);
 
         keep(dir, REPLACED, "left");
@@ -234,7 +217,7 @@ mod tests {
         fs::create_dir(with_notes.path().join(MEMBER)).unwrap();
         fs::write(with_notes.path().join("member/notes"), "").unwrap();
         for dir in [with_link, with_notes] {
-            assert_eq!(begin(dir.path()).unwrap(), Layout::Flat);
+            begin(dir.path()).unwrap();
             assert_eq!(Layout::of(dir.path()).unwrap(), Layout::Flat);
         }
     }

@@ -2,16 +2,16 @@
 //! may keep certificates, or the snapshot itself, in the same directory.
 //!
 //! The list is the content of the file that marks the directory as unfinished: a zero byte, then each name
-//! followed by a zero byte. A name is durable there before its file exists. Releases up to 0.1.2 leave that
-//! file empty, and ignore its content.
+//! followed by a zero byte. A name is durable there before its file exists. Releases up to 0.1.2 left that
+//! file empty.
 
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use quorate_base::{Disk, DiskFile};
-use quorate_dir::names::Role;
 
-use super::UNFINISHED;
+use super::Operation;
+use crate::names::{RESTORING, Role};
 
 /// Whether a restore may write or delete a file of this name.
 pub(crate) fn is_restore_file(name: &str) -> bool {
@@ -20,19 +20,16 @@ pub(crate) fn is_restore_file(name: &str) -> bool {
 
 /// A disk that lists the files that are created through it.
 #[derive(Debug)]
-pub(super) struct RecordingDisk {
+pub struct RecordingDisk {
     disk: Arc<dyn Disk>,
     list: Mutex<Arc<dyn DiskFile>>,
 }
 
 impl RecordingDisk {
     /// Marks the directory as unfinished, and deletes what an earlier attempt has created.
-    pub(super) fn begin(disk: Arc<dyn Disk>) -> io::Result<RecordingDisk> {
-        let list = disk.open(UNFINISHED, true)?;
-        list.sync()?;
-        disk.sync_dir()?;
-        let mut listed = vec![0; usize::try_from(list.len()?).map_err(io::Error::other)?];
-        list.read_at(0, &mut listed)?;
+    pub fn begin(disk: Arc<dyn Disk>) -> io::Result<RecordingDisk> {
+        Operation::Restore.begin(&*disk, &[])?;
+        let listed = Operation::Restore.read(&*disk)?.expect("the restore has begun");
         let was_created = |name: &str| {
             if listed.is_empty() {
                 return is_restore_file(name);
@@ -50,6 +47,7 @@ impl RecordingDisk {
         created.iter().try_for_each(|name| disk.remove(name))?;
         disk.sync_dir()?;
         // This leaves the leading zero byte, or adds it.
+        let list = disk.open(RESTORING, false)?;
         list.set_len(1)?;
         list.sync()?;
         let list = Mutex::new(list);
@@ -95,10 +93,10 @@ impl Disk for RecordingDisk {
 
 #[cfg(test)]
 mod tests {
-    use quorate_dir::DirDisk;
+    use crate::DirDisk;
 
     use super::*;
-    use crate::testing::TempDir;
+    use quorate_testkit::TempDir;
 
     const OPERATORS: [&str; 7] = [
         "bootstrap.sh",
@@ -116,7 +114,7 @@ mod tests {
 
     fn after_retry(disk: &Arc<dyn Disk>) -> Vec<String> {
         let mut names = RecordingDisk::begin(disk.clone()).unwrap().list().unwrap();
-        names.retain(|name| name != UNFINISHED);
+        names.retain(|name| name != RESTORING);
         names
     }
 
@@ -129,7 +127,7 @@ mod tests {
         create(&first, &["store.new", "table", "peers.pem"]);
         first.rename("store.new", "store").unwrap();
         // A crash has cut this name short.
-        let list = disk.open(UNFINISHED, false).unwrap();
+        let list = disk.open(RESTORING, false).unwrap();
         list.write_at(list.len().unwrap(), b"peers").unwrap();
         assert_eq!(after_retry(&disk), OPERATORS);
 
@@ -148,7 +146,7 @@ mod tests {
         create(&*disk, &OPERATORS);
         let left = ["store.new", "store.fetched.part", "wal-0000000000000001"];
         create(&*disk, &left);
-        create(&*disk, &[UNFINISHED]);
+        create(&*disk, &[RESTORING]);
         assert_eq!(after_retry(&disk), OPERATORS);
     }
 }
