@@ -12,6 +12,7 @@ use quorate_node::event::{Event, Token};
 
 use crate::consul;
 use crate::coverage::Kind;
+use crate::effects::{self, MachineWork};
 use crate::failure::{Failure, catch};
 use crate::history::{Action, Call, Outcome};
 use crate::leases;
@@ -416,15 +417,17 @@ impl World {
 
     /// Counts lease reads. A read is one if the node may answer it at the moment of the request, without a
     /// message to anybody.
-    pub(crate) fn note_lease_reads(&mut self, id: NodeId, reads: &[(Token, Result<(), Refusal>)]) {
+    pub(crate) fn note_lease_reads(&mut self, id: NodeId, actions: &[effects::Action]) {
         let run = self.hosts[&id].run;
         let voters = self.checker.commits().config().voters.len();
-        let at_once = |token: &Token| {
+        let served_at_once = |action: &effects::Action| {
+            let effects::Action::Machine(MachineWork::Read(token, Ok(()))) = action else {
+                return false;
+            };
             let pending = self.pending.get(&(id, run, *token));
             pending.is_some_and(|pending| pending.asked == self.now)
         };
-        let served = reads.iter().filter(|(_, end)| end.is_ok());
-        if self.params.leases && voters > 1 && served.map(|(token, _)| token).any(at_once) {
+        if self.params.leases && voters > 1 && actions.iter().any(served_at_once) {
             self.coverage.hit(Kind::LeaseRead);
         }
     }

@@ -9,20 +9,21 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_base::{Disk, Index, Job, LogId, NodeId, SnapshotReader, StateMachine};
 use quorate_kv::Kv;
-use quorate_node::event::{Event, LogOp, MachineOp, StageOp, StreamId, Token};
+use quorate_node::event::{Event, StreamId};
 use quorate_node::handshake::FEATURE_LEVEL;
 use quorate_node::known_peers::KnownPeers;
 use quorate_node::session::SessionTable;
 use quorate_node::staging;
 use quorate_node::stored::checkpoint_mark;
-use quorate_node::{Boot, Failure as Refusal, Node, NodeConfig, Staging};
+use quorate_node::{Boot, Node, NodeConfig, Staging};
 use quorate_raft::{Limits, Membership, Priority, WriteId};
-use quorate_wal::{OpenError, Options, ReadError, Record, Wal};
+use quorate_wal::{OpenError, Options, Wal};
 
 use crate::backups::BackupProcess;
 use crate::checker::log::Recovered;
 use crate::clock::Clock;
 use crate::disk::SimDisk;
+use crate::effects::{DiskWork, LogRead, MachineWork};
 use crate::fanout::Fanout;
 use crate::identity::Identity;
 use crate::leases::LeaseDriver;
@@ -93,24 +94,6 @@ pub struct Host {
     pub trap: Option<usize>,
     /// The planned fault that its disk will show.
     pub armed: Option<usize>,
-}
-
-/// Work for the disk thread.
-pub enum DiskWork {
-    /// For the log.
-    Log(LogOp),
-    /// For the staging file.
-    Stage(StageOp),
-}
-
-/// Work for the state machine, in the order of the node's effects.
-pub enum MachineWork {
-    /// Apply or restore.
-    Op(MachineOp),
-    /// The opening of an outgoing snapshot.
-    Open(StreamId),
-    /// A read that failed or may be served.
-    Read(Token, Result<(), Refusal>),
 }
 
 /// A running process.
@@ -188,7 +171,8 @@ pub struct Process {
     pub(crate) backup: Option<BackupProcess>,
     /// Present if the cluster has ZooKeeper clients.
     pub(crate) zookeeper: Option<Box<zookeeper::Member>>,
-    staging: Staging,
+    /// The staging file of an incoming snapshot.
+    pub staging: Staging,
     mounted: Arc<dyn Disk>,
 }
 
@@ -426,15 +410,6 @@ pub fn kv_options(params: &Params) -> quorate_kv::Options {
     }
 }
 
-/// The writes of the log that one turn of the disk thread makes together.
-#[derive(Default)]
-pub struct Batch {
-    /// The writes.
-    pub writes: Vec<Vec<Record>>,
-    /// The number of the last one.
-    pub last: WriteId,
-}
-
 impl Process {
     /// Saves `known_peers` durably.
     pub fn save_known_peers(&self) -> Result<(), String> {
@@ -442,50 +417,14 @@ impl Process {
         saved.map_err(|error| format!("saving the known peers: {error}"))
     }
 
-    /// Takes the writes at the front of the disk thread's queue.
-    pub fn take_batch(&mut self) -> Option<Batch> {
-        let mut batch = Batch::default();
-        while let Some(DiskWork::Log(LogOp::Write { .. })) = self.disk_queue.front() {
-            let Some(DiskWork::Log(LogOp::Write { id, records })) = self.disk_queue.pop_front() else {
-                break;
-            };
-            batch.last = id;
-            batch.writes.push(records);
-        }
-        (!batch.writes.is_empty()).then_some(batch)
-    }
-
-    /// Carries out any disk work except writes of the log. After an error the process must end.
-    pub fn disk_work(&mut self, work: DiskWork) -> Result<Option<Event>, String> {
-        match work {
-            DiskWork::Log(LogOp::Read {
-                id,
-                first,
-                last,
-                max_bytes,
-            }) => {
-                let bodies = match self.wal.read_or_repair(first, last, max_bytes) {
-                    Ok(Some(bodies)) => Ok(bodies),
-                    Ok(None) => {
-                        self.log_repair.waiting.push(LogOp::Read {
-                            id,
-                            first,
-                            last,
-                            max_bytes,
-                        });
-                        return Ok(None);
-                    }
-                    // Later writes were done before this read. The node knows their effect.
-                    Err(error @ (ReadError::Compacted { .. } | ReadError::Absent { .. })) => {
-                        Err(error.to_string())
-                    }
-                    Err(error) => return Err(error.to_string()),
-                };
-                Ok(Some(Event::LogRead { id, bodies }))
-            }
-            DiskWork::Log(LogOp::Write { .. }) => unreachable!("writes are taken as batches"),
-            DiskWork::Stage(op) => self.staging.carry_out(op).map_err(|error| error.to_string()),
-        }
+    /// Reads entries for the node. A read that meets damage waits for the log's repair, and has no answer yet.
+    pub fn read_entries(&mut self, read: LogRead) -> Result<Option<Event>, String> {
+        let result = self.wal.read_or_repair(read.first, read.last, read.max_bytes);
+        let Some(result) = result.transpose() else {
+            self.log_repair.waiting.push(read);
+            return Ok(None);
+        };
+        read.answer(result).map(Some).map_err(|error| error.to_string())
     }
 
     /// Replaces the store's content by the staged snapshot.

@@ -7,6 +7,7 @@
 //! | what a seed decides | [`params`], [`plan`]; [`rng`] is the only source of random numbers |
 //! | virtual time and the queue of events | `world` |
 //! | machines and their processes; their identities; one step of a node | `host`, `machines`, `identity`, `turn`, `state` |
+//! | which thread gets each of a node's effects; shared with the test cluster | `effects` |
 //! | founders that disagree on who founds | `founding` |
 //! | clocks of machines | [`clock`] |
 //! | connections and handshakes | `links` |
@@ -83,6 +84,8 @@ mod triggers;
 mod turn;
 mod watches;
 mod world;
+
+use quorate_test_cluster::parts::effects;
 
 pub use finish::{Report, Verdict, run, watch};
 pub use healed_core::Excuse;

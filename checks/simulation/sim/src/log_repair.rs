@@ -2,13 +2,12 @@
 //! for a repair, and pass the repair to the node.
 
 use quorate_base::NodeId;
-use quorate_node::event::LogOp;
 use quorate_node::stored::checkpoint_mark;
 use quorate_wal::{Record, ScrubPosition};
 
 use crate::coverage::Kind;
+use crate::effects::{DiskWork, LogRead};
 use crate::failure::{Failure, catch};
-use crate::host::DiskWork;
 use crate::params::{MS, SEC};
 use crate::picture::Topic;
 use crate::plan::{Fault, Strike, When};
@@ -19,7 +18,7 @@ use crate::world::{Happening, World};
 #[derive(Default)]
 pub struct LogRepair {
     /// Reads that have met damage.
-    pub waiting: Vec<LogOp>,
+    pub waiting: Vec<LogRead>,
     /// The node needs the store to flush.
     pub wants_flush: bool,
     scrubbed: ScrubPosition,
@@ -48,7 +47,7 @@ impl World {
         };
         let waiting = std::mem::take(&mut process.log_repair.waiting);
         let has_waited = !waiting.is_empty();
-        process.disk_queue.extend(waiting.into_iter().map(DiskWork::Log));
+        process.disk_queue.extend(waiting.into_iter().map(DiskWork::Read));
         let repaired = process.wal.finish_repair();
         let repair = process.wal.repair();
         if has_waited {

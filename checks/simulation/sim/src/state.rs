@@ -10,9 +10,9 @@ use quorate_raft::SnapMeta;
 
 use crate::checker::applying::Output;
 use crate::coverage::Kind;
+use crate::effects::MachineWork;
 use crate::failure::{Failure, catch};
 use crate::history::Outcome;
-use crate::host::MachineWork;
 use crate::leases;
 use crate::params::{MS, US};
 use crate::picture::Topic;
@@ -90,7 +90,7 @@ impl World {
                     break;
                 }
                 MachineWork::Op(MachineOp::Apply(entries)) => self.apply(id, entries)?,
-                MachineWork::Open(stream) => self.snapshot_op(id, SnapshotOp::Open { stream })?,
+                MachineWork::Snapshot(op) => self.snapshot_op(id, op)?,
                 MachineWork::Op(MachineOp::Level(level)) => {
                     let founder = self.hosts[&id].founder;
                     let process = self.process(id).expect("its machine is at work");

@@ -2,14 +2,17 @@
 //! nodes.
 
 use quorate_base::NodeId;
-use quorate_node::event::{LogOp, StageOp};
+use quorate_node::event::StageOp;
 use quorate_raft::RoleKind;
 use quorate_wal::Record;
 
 use crate::coverage::Kind;
+use crate::effects::DiskWork;
 use crate::fault_matrix::{State, States};
 use crate::history::Action;
 use crate::host::{Host, Process};
+use crate::log_repair::is_checkpoint;
+use crate::trace::Nanos;
 use crate::world::World;
 
 impl World {
@@ -97,31 +100,26 @@ impl World {
 }
 
 impl Process {
-    /// Notes writes and reads of the log that decide the process's states.
-    pub(crate) fn note_log(&mut self, op: &LogOp) {
-        let (id, records) = match op {
-            LogOp::Write { records, .. } if crate::log_repair::is_checkpoint(records) => return,
-            LogOp::Write { id, records } => (id, records),
-            LogOp::Read { id, .. } => {
-                self.cold_reads.insert(*id);
-                return;
+    /// Queues work for the disk thread, and notes the states that the process is in until that work is done.
+    pub(crate) fn queue_for_disk(&mut self, now: Nanos, work: DiskWork) {
+        match &work {
+            DiskWork::Write(id, records) => {
+                self.outstanding.push_back((*id, now));
+                if !is_checkpoint(records) {
+                    for record in records {
+                        match record {
+                            Record::Truncate { .. } => self.truncating = Some(*id),
+                            Record::Mark { .. } => self.compacting = Some(*id),
+                            _ => {}
+                        }
+                    }
+                }
             }
-        };
-        for record in records {
-            match record {
-                Record::Truncate { .. } => self.truncating = Some(*id),
-                Record::Mark { .. } => self.compacting = Some(*id),
-                _ => {}
-            }
+            DiskWork::Read(read) => drop(self.cold_reads.insert(read.id)),
+            DiskWork::Stage(StageOp::Begin { .. } | StageOp::Resume { .. }) => self.installing = true,
+            DiskWork::Stage(StageOp::Discard) => self.installing = false,
+            DiskWork::Stage(_) => {}
         }
-    }
-
-    /// Notes staging operations that decide whether a snapshot is being installed.
-    pub(crate) fn note_stage(&mut self, op: &StageOp) {
-        match op {
-            StageOp::Begin { .. } | StageOp::Resume { .. } => self.installing = true,
-            StageOp::Discard => self.installing = false,
-            _ => {}
-        }
+        self.disk_queue.push_back(work);
     }
 }

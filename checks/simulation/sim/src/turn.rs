@@ -2,11 +2,10 @@
 //! runs the disk thread at moments of its own. The invariants are checked after every step, and the checker
 //! sees all effects before they leave the node. The node's state machine is in [`state`](crate::state).
 
-use std::collections::VecDeque;
 use std::mem;
 
 use quorate_base::NodeId;
-use quorate_node::event::{Effects, Event, LogOp, SnapshotOp, StageOp};
+use quorate_node::event::{Event, LogOp, SnapshotOp, StageOp};
 use quorate_node::message::SnapshotOutcome;
 use quorate_node::stored::{LogStart, Origin};
 use quorate_node::{Node, PeerMessage};
@@ -15,9 +14,10 @@ use quorate_wal::{Record, Space};
 
 use crate::coverage::Kind;
 use crate::disk::IO_ERROR;
+use crate::effects::{Action, Batch, DiskWork, MachineWork, interpret};
 use crate::failure::{Failure, catch};
 use crate::history::Outcome;
-use crate::host::{Batch, DiskWork, MachineWork, Process, read_log};
+use crate::host::{Process, read_log};
 use crate::log_repair::is_checkpoint;
 use crate::params::{MS, US};
 use crate::picture::Topic;
@@ -124,7 +124,10 @@ impl World {
         }
         self.note_leader();
         self.note_membership()?;
-        self.carry_out(id, effects)?;
+        match interpret(effects) {
+            Ok(actions) => self.carry_out(id, actions)?,
+            Err(why) => self.end_by_node(id, &why)?,
+        }
         if self.process(id).is_some() {
             self.set_wake(id);
             self.watch_leadership(id);
@@ -132,70 +135,42 @@ impl World {
         Ok(())
     }
 
-    fn carry_out(&mut self, id: NodeId, effects: Effects) -> Result<(), Failure> {
-        let Effects {
-            log,
-            stage,
-            machine,
-            snapshots,
-            send,
-            answers,
-            reads,
-            changed,
-            membership,
-            removed,
-            fatal,
-        } = effects;
-        if let Some(why) = fatal {
-            return self.end_by_node(id, &why);
-        }
-        let now = self.now;
-        self.note_lease_reads(id, &reads);
-        let process = self.process(id).expect("just drained");
-        let idle = process.outstanding.is_empty();
-        for op in &log {
-            if let LogOp::Write { id: write, .. } = op {
-                process.outstanding.push_back((*write, now));
-            }
-            process.note_log(op);
-        }
-        process.disk_queue.extend(log.into_iter().map(DiskWork::Log));
-        stage.iter().for_each(|op| process.note_stage(op));
-        let resumes = stage.iter().any(|op| matches!(op, StageOp::Resume { .. }));
-        process.disk_queue.extend(stage.into_iter().map(DiskWork::Stage));
-        process
-            .machine_queue
-            .extend(machine.into_iter().map(MachineWork::Op));
-        // Renewals of leases do not wait for the state machine.
-        let (renewals, reads): (Vec<_>, Vec<_>) = reads
-            .into_iter()
-            .partition(|(token, _)| process.lease_driver.is_for_renewal(*token));
-        process.machine_queue.extend(
-            reads
-                .into_iter()
-                .map(|(token, result)| MachineWork::Read(token, result)),
-        );
-        if let Some(config) = membership {
-            process.contacts = config.members();
-        }
-        for (to, message) in send {
-            self.transmit(id, to, message);
-        }
-        if resumes {
+    fn carry_out(&mut self, id: NodeId, mut actions: Vec<Action>) -> Result<(), Failure> {
+        self.note_lease_reads(id, &actions);
+        let resumes =
+            |action: &Action| matches!(action, Action::Disk(DiskWork::Stage(StageOp::Resume { .. })));
+        if actions.iter().any(resumes) {
             self.coverage.hit(Kind::SnapshotResumed);
         }
-        for (token, failure) in answers {
-            self.answer(id, token, Outcome::from(failure));
-        }
-        for (token, end) in changed {
-            self.reconfigured(id, token, end)?;
-        }
-        for op in snapshots {
-            match (op, self.process(id)) {
-                (SnapshotOp::Open { stream }, Some(process)) => {
-                    process.machine_queue.push_back(MachineWork::Open(stream))
-                }
-                (op, _) => self.snapshot_op(id, op)?,
+        // Reading a snapshot can end the process, so messages and answers leave before it.
+        actions.sort_by_key(|action| match action {
+            Action::Send(..) => 1,
+            Action::Fail(..) | Action::EndChange(..) => 2,
+            Action::Machine(MachineWork::Snapshot(_)) => 3,
+            _ => 0,
+        });
+        let idle = self.process(id).expect("just drained").outstanding.is_empty();
+        let (now, mut renewals, mut removed) = (self.now, Vec::new(), false);
+        for action in actions {
+            match (action, self.process(id)) {
+                (Action::Send(to, message), _) => self.transmit(id, to, message),
+                (Action::Fail(token, failure), _) => self.answer(id, token, Outcome::from(failure)),
+                (Action::EndChange(token, end), _) => self.reconfigured(id, token, end)?,
+                (Action::Leave, _) => removed = true,
+                // An earlier action has ended the process.
+                (_, None) => {}
+                (Action::Connect(config), Some(process)) => process.contacts = config.members(),
+                (Action::Disk(work), Some(process)) => process.queue_for_disk(now, work),
+                (Action::Machine(work), Some(process)) => match work {
+                    // Neither lease renewals nor open snapshots wait for the state machine.
+                    MachineWork::Read(token, result) if process.lease_driver.is_for_renewal(token) => {
+                        renewals.push((token, result))
+                    }
+                    MachineWork::Snapshot(op) if !matches!(op, SnapshotOp::Open { .. }) => {
+                        self.snapshot_op(id, op)?
+                    }
+                    work => process.machine_queue.push_back(work),
+                },
             }
         }
         for (token, result) in renewals {
@@ -353,35 +328,37 @@ impl World {
                 Some(Space::Ok) => {}
             }
         }
-        let mut reads = VecDeque::new();
-        while let Some(process) = self.process(id) {
-            if let Some(batch) = process.take_batch() {
-                let last = batch.last;
-                if !self.append(id, batch)? {
-                    return Ok(());
+        let mut reads = Vec::new();
+        while let Some(process) = self.process(id)
+            && let Some(work) = process.disk_queue.pop_front()
+        {
+            match work {
+                DiskWork::Write(write, records) => {
+                    let batch = Batch::gather(write, records, &mut process.disk_queue);
+                    done.push(Event::Written(batch.last));
+                    if !self.append(id, batch)? {
+                        return Ok(());
+                    }
                 }
-                done.push(Event::Written(last));
-            } else if let Some(work) = process.disk_queue.pop_front() {
-                // As in the runtime, reads come last, so that they do not split the writes into two batches.
-                if matches!(work, DiskWork::Log(LogOp::Read { .. })) {
-                    reads.push_back(work);
-                    continue;
+                // As in the runtime, reads come after all writes.
+                DiskWork::Read(read) => reads.push(read),
+                DiskWork::Stage(op) => {
+                    let result = catch(|| process.staging.carry_out(op).map_err(|error| error.to_string()));
+                    let Some(event) = self.settle(id, result)? else {
+                        return Ok(());
+                    };
+                    done.extend(event);
                 }
-                let result = catch(|| process.disk_work(work));
-                let Some(event) = self.settle(id, result)? else {
-                    return Ok(());
-                };
-                done.extend(event);
-            } else if let Some(read) = reads.pop_front() {
-                let result = catch(|| process.disk_work(read));
-                let Some(event) = self.settle(id, result)? else {
-                    return Ok(());
-                };
-                self.coverage.hit(Kind::ColdRead);
-                done.extend(event);
-            } else {
-                break;
             }
+        }
+        for read in reads {
+            let process = self.process(id).expect("settled");
+            let result = catch(|| process.read_entries(read));
+            let Some(event) = self.settle(id, result)? else {
+                return Ok(());
+            };
+            self.coverage.hit(Kind::ColdRead);
+            done.extend(event);
         }
         done.extend(self.space_event(id));
         for event in done {

@@ -12,6 +12,7 @@
 //! | the faults of a random run; scripts; the steps of both | `random`, `script`, `steps` |
 //! | simulated time, and the members | `world` |
 //! | one member's node and links; its disk; its state machine | `process`, `storage`, `machine` |
+//! | which thread gets each of the node's effects | `parts::effects` |
 //! | comparing states and outputs | `history` |
 //! | many groups, their moves and routing | `hosts` |
 //! | results | `failure`, `report` |

@@ -9,13 +9,14 @@ use quorate_base::{Index, NodeId, StateMachine};
 use quorate_node::event::StreamId;
 use quorate_node::groups::{Content, Envelope, Hosted, Placement, View};
 use quorate_node::handshake::FEATURE_LEVEL;
-use quorate_node::{Boot, Event, LogOp, MachineOp, Node, NodeConfig, SnapshotOp, StageOp, Staging};
+use quorate_node::{Boot, Event, MachineOp, Node, NodeConfig, SnapshotOp, Staging};
 use quorate_raft::{Membership, RoleKind};
-use quorate_wal::{ReadError, Wal};
+use quorate_wal::Wal;
 
 use crate::failure::{Stop, guard};
 use crate::machine::{Machine, Work};
 use crate::parts::disk::SimDisk;
+use crate::parts::effects::{Action, Batch, DiskWork, MachineWork, interpret};
 use crate::parts::{MS, Nanos};
 use crate::setup::Open;
 use crate::storage::open_log;
@@ -44,11 +45,6 @@ pub(crate) enum Task {
         stream: StreamId,
         max: usize,
     },
-}
-
-enum DiskWork {
-    Log(LogOp),
-    Stage(StageOp),
 }
 
 pub(crate) struct Process<S> {
@@ -213,50 +209,12 @@ impl<S: StateMachine> Process<S> {
     }
 
     fn carry_out_effects(&mut self, cx: &mut Context<S>) -> Result<(), Stop> {
-        let (id, effects) = (self.id, self.node.take_effects());
-        if let Some(why) = effects.fatal {
-            return Err(Stop::member_failed(id, why));
-        }
+        let (id, queued) = (self.id, self.machine.queue.len());
+        let actions = interpret(self.node.take_effects()).map_err(|why| Stop::member_failed(id, why))?;
         self.node.take_notes();
-        self.disk_queue.extend(effects.log.into_iter().map(DiskWork::Log));
-        self.disk_queue
-            .extend(effects.stage.into_iter().map(DiskWork::Stage));
-        let queued = self.machine.queue.len();
-        effects.machine.into_iter().for_each(|op| self.machine.push(op));
-        for op in effects.snapshots {
-            match op {
-                SnapshotOp::Open { stream } => self.machine.queue.push_back(Work::OpenSnapshot(stream)),
-                SnapshotOp::Read { stream, max } => {
-                    cx.after(0..20 * MS, id, Task::ReadSnapshot { stream, max })
-                }
-                SnapshotOp::Close { stream } => self.machine.close_view(stream),
-            }
+        for action in actions {
+            self.carry_out(action, cx);
         }
-        for (token, result) in effects.reads {
-            match result {
-                Ok(()) => self.machine.queue.push_back(Work::Read(token)),
-                Err(failure) => drop(cx.replies.insert(token, Reply::Failed(failure))),
-            }
-        }
-        for (token, failure) in effects.answers {
-            cx.replies.insert(token, Reply::Failed(failure));
-        }
-        for (token, result) in effects.changed {
-            match &mut self.hosted {
-                Some(hosted) => hosted.change_ended(cx.now, result.is_ok()),
-                None => drop(cx.replies.insert(token, Reply::Changed(result.ok()))),
-            }
-        }
-        for (to, message) in effects.send {
-            let content = match &mut self.hosted {
-                Some(hosted) => hosted
-                    .address(&self.node, to, message)
-                    .map_or_else(Content::Message, |sent| sent.1.content),
-                None => Content::Message(message),
-            };
-            self.send(to, content, cx);
-        }
-
         let has_disk_work = !self.disk_queue.is_empty() || self.wal.needs_maintenance();
         if has_disk_work && !mem::replace(&mut self.disk_due, true) {
             cx.after(MS / 10..4 * MS, id, Task::Disk);
@@ -272,6 +230,41 @@ impl<S: StateMachine> Process<S> {
             cx.note_leader(id, self.node.raft().term());
         }
         Ok(())
+    }
+
+    fn carry_out(&mut self, action: Action, cx: &mut Context<S>) {
+        match action {
+            Action::Disk(work) => self.disk_queue.push_back(work),
+            Action::Machine(MachineWork::Op(op)) => self.machine.push(op),
+            Action::Machine(MachineWork::Snapshot(op)) => match op {
+                SnapshotOp::Open { stream } => self.machine.queue.push_back(Work::OpenSnapshot(stream)),
+                SnapshotOp::Read { stream, max } => {
+                    cx.after(0..20 * MS, self.id, Task::ReadSnapshot { stream, max })
+                }
+                SnapshotOp::Close { stream } => self.machine.close_view(stream),
+            },
+            Action::Machine(MachineWork::Read(token, Ok(()))) => {
+                self.machine.queue.push_back(Work::Read(token))
+            }
+            Action::Machine(MachineWork::Read(token, Err(failure))) | Action::Fail(token, failure) => {
+                cx.replies.insert(token, Reply::Failed(failure));
+            }
+            Action::EndChange(token, result) => match &mut self.hosted {
+                Some(hosted) => hosted.change_ended(cx.now, result.is_ok()),
+                None => drop(cx.replies.insert(token, Reply::Changed(result.ok()))),
+            },
+            Action::Send(to, message) => {
+                let content = match &mut self.hosted {
+                    Some(hosted) => hosted
+                        .address(&self.node, to, message)
+                        .map_or_else(Content::Message, |sent| sent.1.content),
+                    None => Content::Message(message),
+                };
+                self.send(to, content, cx);
+            }
+            // A member dials every running peer, and never stops by itself.
+            Action::Connect(_) | Action::Leave => {}
+        }
     }
 
     fn send(&self, to: NodeId, content: Content, cx: &mut Context<S>) {
@@ -321,35 +314,16 @@ impl<S: StateMachine> Process<S> {
         if self.disk_queue.is_empty() {
             guard(id, disk, "maintaining the log", || self.wal.maintain())?;
         }
-        let mut batches = Vec::new();
         while let Some(work) = self.disk_queue.pop_front() {
             let event = match work {
-                DiskWork::Log(LogOp::Write { id: write, records }) => {
-                    batches.push(records);
-                    if matches!(self.disk_queue.front(), Some(DiskWork::Log(LogOp::Write { .. }))) {
-                        continue;
-                    }
-                    guard(id, disk, "writing the log", || self.wal.append(&batches))?;
-                    batches.clear();
-                    Some(Event::Written(write))
+                DiskWork::Write(write, records) => {
+                    let batch = Batch::gather(write, records, &mut self.disk_queue);
+                    guard(id, disk, "writing the log", || self.wal.append(&batch.writes))?;
+                    Some(Event::Written(batch.last))
                 }
-                DiskWork::Log(LogOp::Read {
-                    id: read,
-                    first,
-                    last,
-                    max_bytes,
-                }) => {
-                    let bodies = guard(id, disk, "reading the log", || {
-                        match self.wal.read(first, last, max_bytes) {
-                            // The node knows that it has dropped these entries since it asked.
-                            Err(error @ (ReadError::Compacted { .. } | ReadError::Absent { .. })) => {
-                                Ok(Err(error.to_string()))
-                            }
-                            result => result.map(Ok),
-                        }
-                    })?;
-                    Some(Event::LogRead { id: read, bodies })
-                }
+                DiskWork::Read(read) => Some(guard(id, disk, "reading the log", || {
+                    read.answer(self.wal.read(read.first, read.last, read.max_bytes))
+                })?),
                 DiskWork::Stage(op) => guard(id, disk, "staging a snapshot", || self.staging.carry_out(op))?,
             };
             if let Some(event) = event {

@@ -7,13 +7,14 @@ use std::io::{self, ErrorKind};
 use bytes::{Buf, Bytes};
 use quorate_base::disk::replace_file;
 use quorate_base::{Disk, GroupId, Index, LogId, NodeId};
-use quorate_node::event::{StreamId, Token};
+use quorate_node::event::StreamId;
 use quorate_node::groups::{Catalog, Command};
 use quorate_node::{Event, MachineOp, SnapshotOp, ToApply};
 
 use super::replica::Replica;
 use super::storage::Work;
 use super::world::World;
+use crate::effects::MachineWork;
 use crate::failure::Failure;
 use crate::rng::hash;
 
@@ -56,17 +57,10 @@ impl State {
     }
 }
 
-/// Work for the state machine, in the order of the node's effects.
-pub(super) enum Task {
-    Op(MachineOp),
-    Snapshot(SnapshotOp),
-    Read(Token),
-}
-
 #[derive(Default)]
 pub(super) struct Machine {
     pub state: State,
-    pub tasks: VecDeque<Task>,
+    pub tasks: VecDeque<MachineWork>,
     /// The disk thread restores a snapshot, and all tasks wait for that.
     pub is_restoring: bool,
     /// The last entry of the newest checkpoint, which may not be durable yet.
@@ -81,7 +75,7 @@ impl Machine {
     pub fn new(state: State, first: Vec<MachineOp>) -> Machine {
         Machine {
             checkpointed: state.applied.index,
-            tasks: first.into_iter().map(Task::Op).collect(),
+            tasks: first.into_iter().map(MachineWork::Op).collect(),
             state,
             ..Machine::default()
         }
@@ -119,23 +113,24 @@ impl World {
             && let Some(task) = replica.machine.tasks.pop_front()
         {
             match task {
-                Task::Op(MachineOp::Apply(entries)) => {
+                MachineWork::Op(MachineOp::Apply(entries)) => {
                     entries.iter().try_for_each(|entry| self.apply(replica, entry))?;
                     replica
                         .node
                         .step(now, Event::Applied(replica.machine.state.applied.index));
                 }
-                Task::Op(MachineOp::Level(_)) => {}
-                Task::Op(MachineOp::Restore(_)) => {
+                MachineWork::Op(MachineOp::Level(_)) => {}
+                MachineWork::Op(MachineOp::Restore(_)) => {
                     replica.machine.is_restoring = true;
                     self.queue(host, replica.group, replica.id, Work::Restore);
                 }
-                Task::Snapshot(op) => {
+                MachineWork::Snapshot(op) => {
                     if let Some(event) = replica.machine.serve_snapshot(op) {
                         replica.node.step(now, event);
                     }
                 }
-                Task::Read(token) => self.serve_read(host, replica, token)?,
+                MachineWork::Read(token, Ok(())) => self.serve_read(host, replica, token)?,
+                MachineWork::Read(_, Err(_)) => unreachable!("a failed read is not queued"),
             }
         }
         let machine = &mut replica.machine;

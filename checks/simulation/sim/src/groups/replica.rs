@@ -3,12 +3,13 @@
 
 use quorate_base::{GroupId, NodeId};
 use quorate_node::groups::{Activity, Content, Envelope, Hosted, Placement};
-use quorate_node::{Effects, Event, Node, PeerMessage};
+use quorate_node::{Event, Node, PeerMessage};
 
 use super::lifecycle::Stage;
-use super::machine::{Machine, State, Task};
+use super::machine::{Machine, State};
 use super::storage::Work;
 use super::world::{Local, World};
+use crate::effects::{Action, MachineWork, interpret};
 use crate::failure::Failure;
 use crate::params::{MS, US};
 use crate::trace::Nanos;
@@ -204,9 +205,14 @@ impl World {
             for note in replica.node.take_notes() {
                 self.trace(host, format_args!("g{} r{} {note}", replica.group, replica.id));
             }
-            is_removed |= effects.removed;
-            if !effects.is_empty() {
-                self.carry_out(now, host, replica, effects)?;
+            let actions = interpret(effects).map_err(|why| {
+                Failure::Crash(format!(
+                    "replica {} of group {}: {why}",
+                    replica.id, replica.group
+                ))
+            })?;
+            if !actions.is_empty() {
+                is_removed |= self.carry_out(now, host, replica, actions)?;
             } else if !replica
                 .hosted
                 .as_mut()
@@ -226,47 +232,43 @@ impl World {
         Ok(is_removed)
     }
 
+    /// Returns whether the replica was removed from its group.
     fn carry_out(
         &mut self,
         now: Nanos,
         host: NodeId,
         replica: &mut Replica,
-        effects: Effects,
-    ) -> Result<(), Failure> {
-        let (group, id) = (replica.group, replica.id);
-        if let Some(why) = effects.fatal {
-            return Err(Failure::Crash(format!("replica {id} of group {group}: {why}")));
-        }
-        let log = effects.log.into_iter().map(Work::Log);
-        for work in log.chain(effects.stage.into_iter().map(Work::Stage)) {
-            self.queue(host, group, id, work);
-        }
-        let tasks = &mut replica.machine.tasks;
-        tasks.extend(effects.machine.into_iter().map(Task::Op));
-        tasks.extend(effects.snapshots.into_iter().map(Task::Snapshot));
-        for (token, result) in effects.reads {
-            match result {
-                Ok(()) => tasks.push_back(Task::Read(token)),
-                Err(_) if group == GroupId::ZERO => replica.inbox.push(self.catch_up_read(host)),
-                Err(_) => {}
+        actions: Vec<Action>,
+    ) -> Result<bool, Failure> {
+        let (group, id, mut is_removed) = (replica.group, replica.id, false);
+        for action in actions {
+            match action {
+                Action::Disk(work) => self.queue(host, group, id, Work::Node(work)),
+                Action::Machine(MachineWork::Read(_, Err(_))) => {
+                    if group == GroupId::ZERO {
+                        replica.inbox.push(self.catch_up_read(host));
+                    }
+                }
+                Action::Machine(work) => replica.machine.tasks.push_back(work),
+                Action::Fail(token, failure) => self.write_failed(token, failure)?,
+                Action::EndChange(token, result) => {
+                    assert_eq!(token, Hosted::TOKEN, "only companions change memberships");
+                    self.trace(host, format_args!("g{group} r{id} change ended: {result:?}"));
+                    let hosted = replica.hosted.as_mut().expect("the hosts never change");
+                    hosted.change_ended(now, result.is_ok());
+                }
+                Action::Send(to, message) => {
+                    self.oracle.sent(group, id, to, &message)?;
+                    if let Some(message) = self.send(host, replica, to, message) {
+                        replica.inbox.push(Input::Event(Event::Dropped { to, message }));
+                    }
+                }
+                // Connections belong to the host.
+                Action::Connect(_) => {}
+                Action::Leave => is_removed = true,
             }
         }
-        for (token, failure) in effects.answers {
-            self.write_failed(token, failure)?;
-        }
-        for (token, result) in effects.changed {
-            assert_eq!(token, Hosted::TOKEN, "only companions change memberships");
-            self.trace(host, format_args!("g{group} r{id} change ended: {result:?}"));
-            let hosted = replica.hosted.as_mut().expect("the hosts never change");
-            hosted.change_ended(now, result.is_ok());
-        }
-        for (to, message) in effects.send {
-            self.oracle.sent(group, id, to, &message)?;
-            if let Some(message) = self.send(host, replica, to, message) {
-                replica.inbox.push(Input::Event(Event::Dropped { to, message }));
-            }
-        }
-        Ok(())
+        Ok(is_removed)
     }
 
     /// Returns the message if it cannot be queued.

@@ -7,22 +7,22 @@ use std::io::Read;
 
 use quorate_base::{GroupId, NodeId};
 use quorate_node::groups::{Label, Recovery};
-use quorate_node::{Boot, Event, LogOp, StageOp, Staging, staging};
-use quorate_wal::{GroupOp, ReadError};
+use quorate_node::{Boot, Event, Staging, staging};
+use quorate_wal::GroupOp;
 
 use super::files::{self, GroupDisk};
 use super::host::Process;
 use super::machine::State;
 use super::replica::Input;
 use super::world::{Local, World};
+use crate::effects::DiskWork;
 use crate::failure::Failure;
 use crate::params::{MS, US};
 use crate::trace::Nanos;
 
 pub(super) enum Work {
     Create(Label),
-    Log(LogOp),
-    Stage(StageOp),
+    Node(DiskWork),
     Checkpoint(State),
     /// Replaces the checkpoint by the staged snapshot.
     Restore,
@@ -57,7 +57,7 @@ impl World {
         let thread = &mut self.process(host).thread;
         if matches!(
             work,
-            Work::Create(_) | Work::Log(LogOp::Write { .. }) | Work::RemoveLog
+            Work::Create(_) | Work::Node(DiskWork::Write(..)) | Work::RemoveLog
         ) {
             thread.writing_since.get_or_insert(now);
         }
@@ -134,7 +134,7 @@ impl Process {
                     };
                     (op, Done::Created(label))
                 }
-                Work::Log(LogOp::Write { id, records }) => {
+                Work::Node(DiskWork::Write(id, records)) => {
                     let written = Done::Input(Input::Event(Event::Written(id)));
                     (GroupOp::Write { group, records }, written)
                 }
@@ -163,22 +163,10 @@ impl Process {
     fn serve(&mut self, group: GroupId, work: Work) -> Result<Option<Done>, Box<dyn Error>> {
         let disk = GroupDisk::of(&self.disk, group);
         let event = match work {
-            Work::Log(LogOp::Read {
-                id,
-                first,
-                last,
-                max_bytes,
-            }) => {
-                let bodies = match self.wal.read_group(group, first, last, max_bytes) {
-                    // Later writes came before this read, and the node knows of them.
-                    Err(error @ (ReadError::Compacted { .. } | ReadError::Absent { .. })) => {
-                        Err(error.to_string())
-                    }
-                    bodies => Ok(bodies?),
-                };
-                Some(Event::LogRead { id, bodies })
+            Work::Node(DiskWork::Read(read)) => {
+                Some(read.answer(self.wal.read_group(group, read.first, read.last, read.max_bytes))?)
             }
-            Work::Stage(op) => {
+            Work::Node(DiskWork::Stage(op)) => {
                 let staging = self.thread.stagings.entry(group);
                 staging.or_insert_with(|| Staging::new(disk)).carry_out(op)?
             }
@@ -210,7 +198,7 @@ impl Process {
                 files::remove(&*self.disk, |owner| owner == group)?;
                 return Ok(Some(Done::FilesRemoved));
             }
-            Work::Create(_) | Work::Log(LogOp::Write { .. }) | Work::RemoveLog => {
+            Work::Create(_) | Work::Node(DiskWork::Write(..)) | Work::RemoveLog => {
                 unreachable!("writes to the log are made together")
             }
         };

@@ -1,7 +1,8 @@
-//! The simulated disk, network and random numbers. Quorate's own simulator shares them with the test cluster.
-//! They are not a stable API.
+//! The simulated disk, network and random numbers, and the interpreter of a node's effects. Quorate's own
+//! simulator shares them with the test cluster. They are not a stable API.
 
 pub mod disk;
+pub mod effects;
 pub mod net;
 pub use quorate_test_disk::rng;
 
