@@ -8,7 +8,7 @@ use quorate_node::groups::{Content, Envelope, HOST, Replica};
 use quorate_raft as raft;
 
 use super::watchdog::Watchdog;
-use super::{ENVELOPE_LEVEL, Root, Seat};
+use super::{ENVELOPE_LEVEL, HostedReplica, Root};
 use crate::group::membership::{Member, Membership};
 use crate::host::disk_thread::LogSource;
 
@@ -17,18 +17,18 @@ pub(crate) enum Attachment {
     /// Group 0.
     Root(Box<Root>),
     /// Any other group.
-    Hosted(Box<Seat>),
+    Hosted(Box<HostedReplica>),
 }
 
 impl Attachment {
-    pub(super) fn seat(&self) -> Option<&Seat> {
+    pub(super) fn seat(&self) -> Option<&HostedReplica> {
         match self {
             Attachment::Root(_) => None,
             Attachment::Hosted(seat) => Some(seat),
         }
     }
 
-    pub(super) fn seat_mut(&mut self) -> Option<&mut Seat> {
+    pub(super) fn seat_mut(&mut self) -> Option<&mut HostedReplica> {
         match self {
             Attachment::Root(_) => None,
             Attachment::Hosted(seat) => Some(seat),

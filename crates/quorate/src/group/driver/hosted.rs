@@ -21,7 +21,7 @@ use crate::groups::router::Router;
 use crate::host::disk_thread::GroupLog;
 
 /// A replica's place on its host. Dropping it tells the other replicas.
-pub(crate) struct Seat {
+pub(crate) struct HostedReplica {
     pub hosted: Hosted,
     pub(super) router: Arc<Router>,
     pub(super) log: GroupLog,
@@ -40,15 +40,15 @@ pub(crate) struct Seat {
     pub on_joined: Option<Box<dyn FnOnce() + Send + Sync>>,
 }
 
-impl Seat {
-    pub(crate) fn new(group: GroupId, node: &mut Node, router: Arc<Router>, log: GroupLog) -> Seat {
+impl HostedReplica {
+    pub(crate) fn new(group: GroupId, node: &mut Node, router: Arc<Router>, log: GroupLog) -> HostedReplica {
         let standing = Standing {
             runs: true,
             is_leaderless: true,
             ..Standing::default()
         };
         router.census.replace(Standing::default(), standing);
-        Seat {
+        HostedReplica {
             hosted: Hosted::new(group, router.id, node, Arc::default()),
             router,
             log,
@@ -101,7 +101,7 @@ impl Seat {
     }
 }
 
-impl Drop for Seat {
+impl Drop for HostedReplica {
     fn drop(&mut self) {
         self.router.census.replace(self.standing, Standing::default());
         for (host, envelope) in self.hosted.farewells() {
