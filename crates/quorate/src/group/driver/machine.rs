@@ -12,7 +12,6 @@ use quorate_base::machine::Overflow;
 use quorate_base::{Damage, DamageKind, Index, LogId, LogRetention, StateMachine};
 use quorate_node::displaced::Disposal;
 use quorate_node::event::{Event, MachineOp, Nanos, SnapshotOp, StreamId, Token};
-use quorate_node::history::HistoryFile;
 use quorate_node::repair::Ledger;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -129,7 +128,7 @@ pub(crate) struct MachineHost<S: StateMachine> {
     is_pooled: bool,
     log_space: Space,
     pub(crate) snapshots: OutgoingSnapshots<S>,
-    flusher: Flusher<S>,
+    pub(super) flusher: Flusher<S>,
     executor: Spawner,
     shared: Arc<Shared<S>>,
     /// Last, so that the machine is dropped first.
@@ -371,10 +370,9 @@ impl<S: StateMachine> MachineHost<S> {
     }
 
     /// The flusher has restored the machine.
-    pub(crate) fn restored(&mut self, machine: Box<S>, at: LogId, events: &mut Vec<Event>) {
+    pub(crate) fn restored(&mut self, machine: Box<S>, at: LogId) {
         tracing::info!(upto = %at, "restored the snapshot");
         self.resume(machine, at);
-        events.push(Event::Restored(at));
     }
 
     fn resume(&mut self, machine: Box<S>, at: LogId) {
@@ -435,10 +433,6 @@ impl<S: StateMachine> MachineHost<S> {
         self.checkpoint(None);
     }
 
-    pub(crate) fn keep_spare(&self, reply: oneshot::Sender<std::io::Result<()>>) {
-        self.flusher.keep_spare(reply);
-    }
-
     /// The flusher also gets an outvoted machine that it has yet to save.
     pub(crate) fn save_ledger(&mut self, ledger: Ledger) {
         // A ledger without damage ends the previous repair, and may come in the same turn.
@@ -466,14 +460,6 @@ impl<S: StateMachine> MachineHost<S> {
             Place::Stopped(machine) => machine,
             _ => panic!("the machine is not stopped"),
         }
-    }
-
-    pub(crate) fn save_dispute(&self, is_disputed: bool) {
-        self.flusher.put(FlushOp::Dispute(is_disputed));
-    }
-
-    pub(crate) fn save_history(&self, file: HistoryFile, disposal: Disposal) {
-        self.flusher.put(FlushOp::History(file, disposal));
     }
 
     /// Hands the stopped machine to the flusher.

@@ -1,25 +1,20 @@
-//! Follows the membership in the log: connects to the members at their addresses, shows them in the status,
-//! and ends this node after its removal.
+//! Follows the membership in the log: connects to the members at their addresses, and records the
+//! descriptions that the log lacks.
 
 mod moved;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use quorate_base::{Index, NodeId, StateMachine};
+use quorate_base::{NodeId, StateMachine};
 use quorate_node::MEMBERSHIP_LEVEL;
 use quorate_node::event::{Event, Nanos};
-use quorate_node::groups::Content;
 use quorate_raft::{self as raft, Change, Raft};
 use tokio::sync::oneshot;
 
-use super::{Attachment, Driver};
+use super::Context;
+use crate::group::inbox::ChangeReply;
 use crate::group::membership::{Member, Membership};
-use crate::host::peer::Links;
-
-/// A peer below this feature level does not know [`Content::Durable`], and may log that it has skipped a frame.
-const DURABLE_LEVEL: u32 = 5;
 
 /// The members, and the addresses at which this node dials them.
 pub(crate) struct Members {
@@ -36,10 +31,6 @@ pub(crate) struct Members {
     sent_to_links: Option<(bool, usize, Option<NodeId>)>,
     /// When the leader may next add descriptions to the log.
     describe_at: Nanos,
-    /// Set when this node is removed: until then it may still transfer its leadership.
-    pub(crate) removal_deadline: Option<Nanos>,
-    /// This node led when it was removed.
-    was_leader: bool,
     /// The task that corrects this member's addresses in the log has started.
     updates_address: bool,
 }
@@ -56,8 +47,6 @@ impl Members {
             membership: Arc::new(membership),
             sent_to_links: None,
             describe_at: 0,
-            removal_deadline: None,
-            was_leader: false,
             updates_address: false,
         }
     }
@@ -136,121 +125,59 @@ impl Members {
     }
 }
 
-impl<S: StateMachine> Driver<S> {
-    /// Updates the links to the other members, if the members have changed.
-    pub(super) fn update_links(&mut self) {
-        let Attachment::Root(root) = &self.attachment else {
-            return;
-        };
-        let raft = self.node.raft();
-        let committed = raft.log().config_index() <= raft.commit();
-        let now = Some((committed, raft.peers().count(), raft.leader()));
-        if self.members.sent_to_links != now {
-            self.members.sent_to_links = now;
-            let links = root.links.clone();
-            self.update_own_address(&links);
-            let raft = self.node.raft();
-            let removed = raft.log().config_at(raft.commit()).removed.clone();
-            let members = self.members.peer_addresses(raft);
-            links.set_members(members, raft.config().clone(), removed);
-        }
+/// Updates the links to the other members, if the members have changed.
+pub(super) fn update_links<S: StateMachine>(cx: &mut Context<S>) {
+    let Some(links) = cx.attachment.links() else {
+        return;
+    };
+    let raft = cx.node.raft();
+    let committed = raft.log().config_index() <= raft.commit();
+    let now = Some((committed, raft.peers().count(), raft.leader()));
+    if cx.members.sent_to_links != now {
+        cx.members.sent_to_links = now;
+        cx.members.update_own_address(raft.id(), links, &cx.shared);
+        let removed = raft.log().config_at(raft.commit()).removed.clone();
+        links.set_members(cx.members.peer_addresses(raft), raft.config().clone(), removed);
     }
+}
 
-    /// As the leader, adds missing descriptions of members to the log, once the feature level allows that.
-    pub(super) fn describe_members(&mut self, now: Nanos) {
-        let raft = self.node.raft();
-        let config = raft.config();
-        let due = now >= self.members.describe_at && config.level >= MEMBERSHIP_LEVEL;
-        if !due || !self.node_leads() || !raft.config_is_settled() {
-            return;
-        }
-        let changes = self.members.members_to_describe(config);
-        if changes.is_empty() {
-            return;
-        }
-        self.members.describe_at = now + 2 * self.election;
-        tracing::info!("recording the member descriptions in the log");
-        // Nobody waits for the answer. If the change fails now, the leader tries again later.
-        let token = self.replies.add_change(oneshot::channel().0);
-        let (force, deadline) = (false, now + self.election);
-        self.node.step(
-            now,
-            Event::Reconfigure {
-                token,
-                changes,
-                force,
-                deadline,
-            },
-        );
+/// As the leader, adds missing descriptions of members to the log, once the feature level allows that.
+pub(super) fn record_descriptions<S: StateMachine>(cx: &mut Context<S>, now: Nanos) {
+    let raft = cx.node.raft();
+    let config = raft.config();
+    let due = now >= cx.members.describe_at && config.level >= MEMBERSHIP_LEVEL;
+    if !due || !cx.is_leader() || !raft.config_is_settled() {
+        return;
     }
+    let changes = cx.members.members_to_describe(config);
+    if changes.is_empty() {
+        return;
+    }
+    cx.members.describe_at = now + 2 * cx.election;
+    tracing::info!("recording the member descriptions in the log");
+    // Nobody waits for the answer. If the change fails now, the leader tries again later.
+    let (reply, _) = oneshot::channel();
+    propose_change(cx, now, changes, false, now + cx.election, reply);
+}
 
-    /// As the leader, records which committed entries each follower has, and tells the followers which ones each voter
-    /// has. A member that comes back with less is rejected.
-    pub(super) fn note_peers(&self, links: &Links) {
-        let raft = self.node.raft();
-        links.check_answers(raft.peers().map(|(id, _)| id));
-        // Zero means that the peer has not answered in this term.
-        let followers = || {
-            let all = raft.peers().map(|(id, peer)| (id, peer.matched));
-            all.filter(|(_, matched)| *matched > Index::ZERO)
-        };
-        let members = followers().chain([(raft.id(), raft.durable())]);
-        let voters: Vec<_> = members.filter(|(id, _)| raft.config().is_voter(*id)).collect();
-        for (id, matched) in followers() {
-            links.note(id, raft.term(), matched.min(raft.commit()));
-            if self.node.peer_features(id) < Some(DURABLE_LEVEL) {
-                continue;
-            }
-            for &(member, durable) in voters.iter().filter(|(member, _)| *member != id) {
-                let (nonce, index) = (links.nonce_of(member).unwrap_or(0), durable.min(raft.commit()));
-                self.send_content(id, Content::Durable { member, nonce, index });
-            }
-        }
-    }
-
-    /// Refuses the members that have lost acknowledged entries. A host's groups share one log, so the loss in one of
-    /// them means that the host may have forgotten votes in any.
-    pub(super) fn refuse_rollbacks(&mut self) {
-        while let Some(rollback) = self.node.take_rollback() {
-            let links = match &self.attachment {
-                Attachment::Root(root) => &root.links,
-                Attachment::Hosted(seat) => &seat.router.links,
-            };
-            links.refuse(self.attachment.public_id(rollback.member), rollback);
-        }
-    }
-
-    /// Handles the removal of this node.
-    pub(super) fn removed(&mut self, now: Nanos) {
-        if self.attachment.seat().is_none() {
-            tracing::warn!("this member has been removed from the cluster");
-        }
-        self.local.stopping = true;
-        self.members.removal_deadline = Some(now + self.election);
-        self.members.was_leader = self.node_leads();
-    }
-
-    /// Whether this node was removed and can end now.
-    pub(super) fn has_left(&self, now: Nanos) -> bool {
-        // A leader first transfers leadership to a remaining member.
-        self.members
-            .removal_deadline
-            .is_some_and(|by| now >= by || !self.node_leads())
-    }
-
-    /// Sends what is queued. A former leader then waits until the others have disconnected, for at most an
-    /// election timeout. If it disconnected first, members that wait for its answers would take them for
-    /// lost.
-    pub(super) async fn close_connections(&mut self) {
-        let Attachment::Root(root) = &self.attachment else {
-            return;
-        };
-        root.links.drain().await;
-        if self.members.was_leader {
-            let limit = Duration::from_nanos(self.election);
-            let _ = tokio::time::timeout(limit, root.network.disconnected()).await;
-        }
-    }
+pub(super) fn propose_change<S: StateMachine>(
+    cx: &mut Context<S>,
+    now: Nanos,
+    changes: Vec<Change>,
+    force: bool,
+    deadline: Nanos,
+    reply: ChangeReply,
+) {
+    let token = cx.replies.add_change(reply);
+    cx.node.step(
+        now,
+        Event::Reconfigure {
+            token,
+            changes,
+            force,
+            deadline,
+        },
+    );
 }
 
 #[cfg(test)]

@@ -1,5 +1,5 @@
-//! Turns what the driver sees of its node into [events](crate::Event) and answers requests for the
-//! [Raft state](crate::RaftState). It only watches: nothing here affects the node.
+//! Turns what the driver sees of its node into [events](crate::Event). The observer only watches: nothing here
+//! affects the node.
 
 mod causes;
 mod describe;
@@ -9,14 +9,13 @@ use std::collections::BTreeMap;
 use quorate_base::{Index, NodeId, StateMachine, Term};
 use quorate_node::event::{Event as NodeEvent, Nanos};
 use quorate_node::{PeerMessage, SnapshotOutcome};
-use quorate_raft::{self as raft, Body, Note, NoteKind};
+use quorate_raft::{self as raft, Body, Note, NoteKind, Raft};
 
-use super::Driver;
+use super::Context;
 use super::stop::Stop;
 use crate::config::Config;
-use crate::group::events::{Event, EventKind, TransferReason, WitnessEvent};
+use crate::group::events::{Event, EventKind, WitnessEvent};
 use crate::group::membership::Membership;
-use crate::group::raft_state::{Progress, RaftState, Replication, term_starts};
 use crate::group::status::Space;
 use crate::repair::RepairObstacle;
 pub(super) use causes::Trigger;
@@ -33,8 +32,6 @@ pub(super) struct Observer {
     compared: Option<(Index, Index)>,
     /// The bytes that each follower has acknowledged of the snapshot that it is being sent.
     snapshots: BTreeMap<NodeId, u64>,
-    /// Whether the application wants this node to avoid leading.
-    pub(super) avoids_leading: bool,
 }
 
 impl Observer {
@@ -45,204 +42,173 @@ impl Observer {
             committed,
             compared: None,
             snapshots: BTreeMap::new(),
-            avoids_leading: false,
         }
     }
-}
 
-impl<S: StateMachine> Driver<S> {
-    /// Looks at a message before the node gets it.
-    pub(super) fn observe_message(&mut self, now: Nanos, from: NodeId, message: &PeerMessage) {
+    /// The bytes that this follower has acknowledged of the snapshot that it is being sent.
+    pub(super) fn snapshot_bytes(&self, follower: NodeId) -> u64 {
+        self.snapshots.get(&follower).copied().unwrap_or(0)
+    }
+
+    /// Looks at a message before the node gets it. Returns the event that it stands for, if any.
+    #[inline]
+    pub(super) fn observe_message(
+        &mut self,
+        now: Nanos,
+        raft: &Raft,
+        from: NodeId,
+        message: &PeerMessage,
+    ) -> Option<EventKind> {
         let term = match message {
             PeerMessage::Append { term, .. } | PeerMessage::SnapshotBegin { term, .. } => *term,
             PeerMessage::Raft(raft::Message { term, body }) if body.is_from_leader() => *term,
             PeerMessage::Raft(raft::Message {
                 term,
                 body: Body::PreVote { .. },
-            }) => return self.observer.causes.pre_vote_requested(from, *term),
+            }) => {
+                self.causes.pre_vote_requested(from, *term);
+                return None;
+            }
             PeerMessage::SnapshotAck { len, outcome, .. } => return self.observe_ack(from, *len, *outcome),
-            _ => return,
+            _ => return None,
         };
-        if term >= self.node.raft().term() {
-            self.observer.causes.heard_leader(now, from, term);
+        if term >= raft.term() {
+            self.causes.heard_leader(now, from, term);
         }
+        None
     }
 
-    fn observe_ack(&mut self, to: NodeId, len: u64, outcome: SnapshotOutcome) {
-        let Some(bytes) = self.observer.snapshots.get_mut(&to) else {
-            return;
-        };
+    fn observe_ack(&mut self, to: NodeId, len: u64, outcome: SnapshotOutcome) -> Option<EventKind> {
+        let bytes = self.snapshots.get_mut(&to)?;
         *bytes = len.max(*bytes);
-        if outcome == SnapshotOutcome::Done {
-            let bytes = *bytes;
-            self.observer.snapshots.remove(&to);
-            // A follower that has caught up in another way declines the snapshot.
-            if bytes > 0 {
-                self.publish(self.node.raft().term(), EventKind::SnapshotSent { to, bytes });
-            }
+        if outcome != SnapshotOutcome::Done {
+            return None;
         }
+        let bytes = self.snapshots.remove(&to)?;
+        // A follower that has caught up in another way declines the snapshot.
+        (bytes > 0).then_some(EventKind::SnapshotSent { to, bytes })
     }
 
     /// Looks at the reports of the connections before the node gets them.
-    pub(super) fn observe_links(&mut self, events: &[NodeEvent]) {
+    pub(super) fn observe_events(&mut self, events: &[NodeEvent]) {
         for event in events {
             if let NodeEvent::Gone(peer) = event {
-                self.observer.causes.exited(*peer);
+                self.causes.exited(*peer);
             }
         }
     }
+}
 
-    /// Steps an event that may start a leadership transfer for this reason.
-    pub(super) fn step_transfer(&mut self, now: Nanos, event: NodeEvent, reason: TransferReason) {
-        self.take_notes(now, Trigger::Other);
-        self.node.step(now, event);
-        self.take_notes(now, Trigger::Driver(reason));
-    }
-
-    /// Logs the core's notes, for example who was refused a vote and why, and publishes their events. `trigger`
-    /// is what the node was given since the last call.
-    pub(super) fn take_notes(&mut self, now: Nanos, trigger: Trigger) {
-        for note in self.node.take_notes() {
-            let Note { term, peer, kind } = note;
-            tracing::debug!(
-                term = term.0,
-                peer = peer.map(|id| tracing::field::display(format!("{:x}", id.0))),
-                "{kind}"
-            );
-            if let Some(kind) = self.event_of(now, note, trigger) {
-                self.publish(term, kind);
-            }
+/// Logs the core's notes, for example who was refused a vote and why, and publishes their events. `trigger`
+/// is what the node was given since the last call.
+pub(super) fn take_notes<S: StateMachine>(cx: &mut Context<S>, now: Nanos, trigger: Trigger) {
+    for note in cx.node.take_notes() {
+        let Note { term, peer, kind } = note;
+        tracing::debug!(
+            term = term.0,
+            peer = peer.map(|id| tracing::field::display(format!("{:x}", id.0))),
+            "{kind}"
+        );
+        if let Some(kind) = event_of(cx, now, note, trigger) {
+            publish(cx, term, kind);
         }
     }
+}
 
-    fn event_of(&mut self, now: Nanos, note: Note, trigger: Trigger) -> Option<EventKind> {
-        let (raft, observer) = (self.node.raft(), &mut self.observer);
-        match (note.kind, note.peer) {
-            (NoteKind::SnapshotBegun { .. }, Some(to)) => drop(observer.snapshots.insert(to, 0)),
-            (NoteKind::SnapshotFailed, Some(to)) => {
-                observer.snapshots.remove(&to);
-                return Some(EventKind::SnapshotFailed(to));
-            }
-            (NoteKind::SteppedDown(_), _) => observer.snapshots.clear(),
-            _ => {}
+fn event_of<S: StateMachine>(
+    cx: &mut Context<S>,
+    now: Nanos,
+    note: Note,
+    trigger: Trigger,
+) -> Option<EventKind> {
+    let (raft, observer) = (cx.node.raft(), &mut cx.observer);
+    match (note.kind, note.peer) {
+        (NoteKind::SnapshotBegun { .. }, Some(to)) => drop(observer.snapshots.insert(to, 0)),
+        (NoteKind::SnapshotFailed, Some(to)) => {
+            observer.snapshots.remove(&to);
+            return Some(EventKind::SnapshotFailed(to));
         }
-        let condition = Condition {
-            trigger,
-            is_removed: !raft.config().is_voter(raft.id()),
-            is_stopping: matches!(self.stop, Stop::Witness { .. }),
-            disk_is_full: self.local.space != Space::Ok,
-            disk_is_stalled: self.watchdog.has_overdue_write(now),
-            avoids_leading: observer.avoids_leading || self.node.repair().is_some(),
-        };
-        observer.causes.event_of(now, note, condition)
+        (NoteKind::SteppedDown(_), _) => observer.snapshots.clear(),
+        _ => {}
     }
+    let condition = Condition {
+        trigger,
+        is_removed: !raft.config().is_voter(raft.id()),
+        is_stopping: matches!(cx.stop, Stop::Witness { .. }),
+        disk_is_full: cx.local.space != Space::Ok,
+        disk_is_stalled: cx.attachment.has_overdue_write(now),
+        avoids_leading: cx.local.avoids_leading || cx.node.repair().is_some(),
+    };
+    observer.causes.event_of(now, note, condition)
+}
 
-    /// Publishes the membership changes that were committed since the last call.
-    pub(super) fn observe_membership(&mut self) {
-        let raft = self.node.raft();
-        let (index, term) = (raft.log().config_index(), raft.term());
-        let position = (index, raft.commit().min(index));
-        if self.observer.compared.replace(position) == Some(position) {
-            return;
-        }
-        let config = raft.log().config_at(raft.commit());
-        if config.is_joint() {
-            return;
-        }
-        let after = self.attachment.membership(config);
-        if after == self.observer.committed {
-            return;
-        }
-        let before = std::mem::replace(&mut self.observer.committed, after);
-        self.observer.names.remember(&before);
-        for kind in changes(&before, &self.observer.committed) {
-            self.publish(term, kind);
-        }
+/// Publishes the membership changes that were committed since the last call.
+pub(super) fn observe_membership<S: StateMachine>(cx: &mut Context<S>) {
+    let raft = cx.node.raft();
+    let (index, term) = (raft.log().config_index(), raft.term());
+    let position = (index, raft.commit().min(index));
+    if cx.observer.compared.replace(position) == Some(position) {
+        return;
     }
+    let config = raft.log().config_at(raft.commit());
+    if config.is_joint() {
+        return;
+    }
+    let after = cx.attachment.membership(config);
+    if after == cx.observer.committed {
+        return;
+    }
+    let before = std::mem::replace(&mut cx.observer.committed, after);
+    cx.observer.names.remember(&before);
+    for kind in changes(&before, &cx.observer.committed) {
+        publish(cx, term, kind);
+    }
+}
 
-    pub(super) fn publish(&self, term: Term, kind: EventKind) {
-        let kind = kind.translate(|id| self.attachment.public_id(id));
-        let memberships = [&self.observer.committed, &*self.members.membership];
-        let message =
-            self.observer
-                .names
-                .describe(memberships, self.witnessing.published.as_ref(), term, kind);
-        match kind {
-            EventKind::RepairBlocked(RepairObstacle::NoQuorum) => tracing::warn!(term = term.0, "{message}"),
-            EventKind::Diverged { .. }
-            | EventKind::RepairBlocked(_)
-            | EventKind::Witness(WitnessEvent::Outdated) => {
-                tracing::error!(term = term.0, "{message}")
-            }
-            EventKind::Witness(WitnessEvent::Unusable | WitnessEvent::InUse) => {
-                tracing::warn!(term = term.0, "{message}")
-            }
-            EventKind::Witness(_) => tracing::info!(term = term.0, "{message}"),
-            EventKind::SnapshotFailed(to)
-                if self.is_connected(to)
-                    && self.attachment.seat().is_some_and(|seat| seat.router.may_warn()) =>
-            {
-                tracing::warn!(term = term.0, "{message}")
-            }
-            EventKind::RepairStarted(_) | EventKind::RepairFinished { .. } => {
-                tracing::info!(term = term.0, "{message}")
-            }
-            // The loss of a host would log thousands of these.
-            _ if self.attachment.seat().is_some() => tracing::debug!(term = term.0, "{message}"),
-            EventKind::LeaderLost(_)
-            | EventKind::Elected(_)
-            | EventKind::SteppedDown(_)
-            | EventKind::TransferStarted { .. }
-            | EventKind::TransferFailed(_)
-            | EventKind::SnapshotSent { .. } => tracing::info!(term = term.0, "{message}"),
-            // These are logged elsewhere, or repeat after a restart or for as long as a follower is down.
-            _ => tracing::debug!(term = term.0, "{message}"),
+/// Logs an event, and sends it to the subscribers.
+pub(super) fn publish<S: StateMachine>(cx: &Context<S>, term: Term, kind: EventKind) {
+    let kind = kind.translate(|id| cx.attachment.public_id(id));
+    let memberships = [&cx.observer.committed, &*cx.members.membership];
+    let witness = cx.shared.witness.status.borrow().clone();
+    let message = cx
+        .observer
+        .names
+        .describe(memberships, witness.as_ref(), term, kind);
+    let logs_routine = cx.attachment.logs_routine_events();
+    match kind {
+        EventKind::RepairBlocked(RepairObstacle::NoQuorum) => tracing::warn!(term = term.0, "{message}"),
+        EventKind::Diverged { .. }
+        | EventKind::RepairBlocked(_)
+        | EventKind::Witness(WitnessEvent::Outdated) => {
+            tracing::error!(term = term.0, "{message}")
         }
-        let time = quorate_env::wall_clock();
-        self.shared.events.publish(Event {
-            time,
-            term,
-            kind,
-            message,
-        });
-    }
-
-    pub(super) fn raft_state(&self) -> RaftState {
-        let raft = self.node.raft();
-        let progress = |(id, peer): (NodeId, raft::PeerStatus)| {
-            let replication = match peer.pace {
-                "replicate" => Replication::Replicate,
-                "snapshot" => Replication::Snapshot {
-                    bytes: self.observer.snapshots.get(&id).copied().unwrap_or(0),
-                },
-                _ => Replication::Probe,
-            };
-            let progress = Progress {
-                matched: peer.matched,
-                next: peer.next,
-                replication,
-            };
-            (self.attachment.public_id(id), progress)
-        };
-        RaftState {
-            status: self.status(),
-            voted_for: raft.vote().map(|id| self.attachment.public_id(id)),
-            first_index: raft.log().first(),
-            terms: term_starts(raft.log()),
-            config_index: raft.log().config_index(),
-            followers: raft.peers().map(progress).collect(),
-            upgrade: self.upgrade(),
+        EventKind::Witness(WitnessEvent::Unusable | WitnessEvent::InUse) => {
+            tracing::warn!(term = term.0, "{message}")
         }
-    }
-
-    fn upgrade(&self) -> quorate_node::Upgrade {
-        let mut upgrade = self.node.upgrade(self.now());
-        // Only group 0 sees handshakes.
-        if self.attachment.seat().is_some() {
-            upgrade.unreachable.clear();
+        EventKind::Witness(_) => tracing::info!(term = term.0, "{message}"),
+        EventKind::SnapshotFailed(to) if cx.is_connected(to) && !logs_routine && cx.attachment.may_warn() => {
+            tracing::warn!(term = term.0, "{message}")
         }
-        upgrade
+        EventKind::RepairStarted(_) | EventKind::RepairFinished { .. } => {
+            tracing::info!(term = term.0, "{message}")
+        }
+        _ if !logs_routine => tracing::debug!(term = term.0, "{message}"),
+        EventKind::LeaderLost(_)
+        | EventKind::Elected(_)
+        | EventKind::SteppedDown(_)
+        | EventKind::TransferStarted { .. }
+        | EventKind::TransferFailed(_)
+        | EventKind::SnapshotSent { .. } => tracing::info!(term = term.0, "{message}"),
+        // These are logged elsewhere, or repeat after a restart or for as long as a follower is down.
+        _ => tracing::debug!(term = term.0, "{message}"),
     }
+    let time = quorate_env::wall_clock();
+    cx.shared.events.publish(Event {
+        time,
+        term,
+        kind,
+        message,
+    });
 }
 
 /// The events that lead from one committed membership to another.

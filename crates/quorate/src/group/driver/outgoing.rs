@@ -158,12 +158,10 @@ impl<S: StateMachine> OutgoingSnapshots<S> {
         let Some(snapshot) = self.snapshots.get_mut(&stream) else {
             return;
         };
-        if snapshot.reader.is_none() || snapshot.asked.is_empty() {
-            return;
-        }
-        let (Some(mut reader), Some(max)) = (snapshot.reader.take(), snapshot.asked.pop_front()) else {
+        let Some(mut reader) = snapshot.reader.take_if(|_| !snapshot.asked.is_empty()) else {
             return;
         };
+        let max = snapshot.asked.pop_front().expect("a chunk was asked for");
         let shared = self.shared.clone();
         let read = move || {
             let read = std::panic::catch_unwind(AssertUnwindSafe(|| reader.read_chunk(max)));

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use quorate_base::StateMachine;
 use quorate_node::event::{Event, Nanos};
-use quorate_raft::Change;
 
 use super::replies::Readers;
-use super::{Attachment, Driver, nanos};
+use super::{Context, Driver, members, nanos, status, stop, transfer};
 use crate::error::{ChangeError, ChangeRefusal, ProposeError, Reason};
 use crate::group::events::TransferReason;
-use crate::group::inbox::{ChangeReply, ReadFn, Request};
+use crate::group::inbox::{ReadFn, Request};
+use crate::repair::CompareError;
 
-/// The requests to one of many groups that wait until its host admits it. Their time limit begins only then.
-pub(super) struct HeldRequests<S: StateMachine>(pub(super) Vec<Request<S>>);
+/// The requests to a hosted replica that wait until the host admits it. Their time limit begins only then.
+pub(super) struct HeldRequests<S: StateMachine>(pub Vec<Request<S>>);
 
 impl<S: StateMachine> Drop for HeldRequests<S> {
     fn drop(&mut self) {
@@ -27,32 +27,25 @@ impl<S: StateMachine> Drop for HeldRequests<S> {
 impl<S: StateMachine> Driver<S> {
     /// Steps all requests. Returns the local reads, which do not need the node.
     pub(super) fn take_requests(&mut self, now: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
-        if !self.held.0.is_empty() && !self.must_hold() {
+        if !self.held.0.is_empty() && !self.cx.attachment.awaits_admission(&self.cx.node) {
             let mut held = std::mem::take(&mut self.held.0);
             for request in &mut held {
                 if let Request::Propose { arrived, .. } = request {
-                    *arrived = self.began + Duration::from_nanos(now);
+                    *arrived = self.cx.began + Duration::from_nanos(now);
                 }
             }
-            self.step_requests(now, held);
+            let local = self.step_requests(now, held);
+            assert!(local.is_empty(), "local reads are never held");
         }
         self.step_requests(now, requests)
     }
 
-    fn is_superseded(&self) -> bool {
-        self.attachment
-            .seat()
-            .is_some_and(|seat| seat.hosted.superseded_by(&self.node).is_some())
-    }
-
-    fn must_hold(&self) -> bool {
-        self.attachment.seat().is_some_and(|seat| !seat.is_admitted) && !self.is_superseded()
-    }
-
     fn step_requests(&mut self, now: Nanos, requests: Vec<Request<S>>) -> Vec<ReadFn<S>> {
-        let (deadline, ahead) = (now.saturating_add(self.timeout), self.unapplied());
+        let cx = &mut self.cx;
+        let (deadline, ahead) = (now.saturating_add(cx.timeout), cx.unapplied());
         let (mut reads, mut confirmations, mut local) = (Vec::new(), Vec::new(), Vec::new());
-        let (is_superseded, must_wait) = (self.is_superseded(), self.must_hold());
+        let is_superseded = cx.attachment.is_superseded(&cx.node);
+        let must_wait = cx.attachment.awaits_admission(&cx.node);
         for request in requests {
             match request {
                 Request::Propose { .. } | Request::Read(_) | Request::Confirm(..) if must_wait => {
@@ -66,13 +59,13 @@ impl<S: StateMachine> Driver<S> {
                     arrived,
                     reply,
                 } => {
-                    let arrival = nanos(arrived.saturating_duration_since(self.began));
-                    let deadline = arrival.saturating_add(self.timeout);
-                    if let Some(why) = self.refusal(now, deadline, ahead) {
+                    let arrival = nanos(arrived.saturating_duration_since(cx.began));
+                    let deadline = arrival.saturating_add(cx.timeout);
+                    if let Some(why) = refusal(cx, now, deadline, ahead) {
                         reply.send(Err(ProposeError::NotDone(why)));
                     } else if !reply.is_closed() {
-                        let token = self.replies.add_proposal(arrived, deadline, reply);
-                        self.node.step(
+                        let token = cx.replies.add_proposal(arrived, deadline, reply);
+                        cx.node.step(
                             now,
                             Event::Propose {
                                 token,
@@ -86,101 +79,81 @@ impl<S: StateMachine> Driver<S> {
                 Request::Local(read) => local.push(read),
                 Request::Confirm(None, reply) => confirmations.push(reply),
                 Request::Confirm(Some(keys), reply) => {
-                    let token = self.replies.add_read(Readers::Confirmations(vec![reply]));
-                    self.node.confirm(now, token, keys, deadline);
+                    let token = cx.replies.add_read(Readers::Confirmations(vec![reply]));
+                    cx.node.confirm(now, token, keys, deadline);
+                }
+                Request::Reconfigure { .. } if cx.local.stopping => request.refuse(Reason::Stopped),
+                Request::Reconfigure { reply, .. } if !cx.attachment.manages_cluster() => {
+                    let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Level)));
                 }
                 Request::Reconfigure {
                     changes,
                     force,
                     reply,
-                } => self.reconfigure(now, changes, force, reply),
-                Request::RaftState(reply) => drop(reply.send(Ok(self.raft_state()))),
-                Request::Checkpoint(reply) => self.machine.checkpoint(Some(reply)),
-                Request::Compare(reply) => self.request_comparison(reply),
-                Request::KeepSpare(reply) => self.machine.keep_spare(reply),
-                Request::Transfer(to) => self.request_transfer(now, to),
+                } => members::propose_change(cx, now, changes, force, deadline, reply),
+                Request::RaftState(reply) => drop(reply.send(Ok(status::raft_state(cx)))),
+                Request::Checkpoint(reply) => cx.machine.checkpoint(Some(reply)),
+                Request::Compare(reply) if cx.attachment.manages_cluster() => {
+                    self.repair.comparisons.request(reply)
+                }
+                Request::Compare(reply) => drop(reply.send(Err(CompareError::ManyGroups))),
+                Request::KeepSpare(reply) => cx.machine.flusher.keep_spare(reply),
+                Request::Transfer(to) => transfer::request(cx, now, to),
                 Request::LeaveFullDisk(to) => {
-                    let to = self.attachment.member_id(self.node.raft().config(), to);
-                    if to.is_some() && self.node_leads() {
-                        self.transfer(now, to, TransferReason::FullDisk);
+                    let to = cx.attachment.member_id(cx.node.raft().config(), to);
+                    if to.is_some() && cx.is_leader() {
+                        transfer::start(cx, now, to, TransferReason::FullDisk);
                     }
                 }
                 Request::AvoidLeading(avoid) => {
-                    self.observer.avoids_leading = avoid;
-                    self.step_transfer(now, Event::AvoidLeading(avoid), TransferReason::Corrupt);
+                    cx.local.avoids_leading = avoid;
+                    cx.with_reason(now, TransferReason::Corrupt, |cx| {
+                        cx.node.step(now, Event::AvoidLeading(avoid))
+                    });
                 }
-                Request::CheckWitness(reply) => self.check_witness(reply),
-                Request::CacheOverflow(bytes) => self.node.set_cache_overflow(bytes),
-                Request::AllowLag(peer, lasts) => {
-                    if let Attachment::Root(root) = &mut self.attachment {
-                        root.batching
-                            .allow_lag(now, peer, now.saturating_add(nanos(lasts)));
-                    }
-                }
-                Request::Shutdown => self.begin_stopping(now),
+                Request::CheckWitness(reply) => self.witness.request_check(&mut cx.node, reply),
+                Request::CacheOverflow(bytes) => cx.node.set_cache_overflow(bytes),
+                Request::AllowLag(peer, lasts) => cx.attachment.allow_lag(now, peer, nanos(lasts)),
+                Request::Shutdown => stop::begin(cx, now),
             }
         }
+        // All reads of a turn share one request to the node, and so do all confirmations.
         if !reads.is_empty() {
-            let token = self.replies.add_read(Readers::Reads(reads, deadline));
-            self.node.step(
-                now,
-                Event::Read {
-                    token,
-                    forward: true,
-                    deadline,
-                },
-            );
+            step_read(cx, now, Readers::Reads(reads, deadline), deadline);
         }
         if !confirmations.is_empty() {
-            let token = self.replies.add_read(Readers::Confirmations(confirmations));
-            self.node.step(
-                now,
-                Event::Read {
-                    token,
-                    forward: false,
-                    deadline,
-                },
-            );
+            step_read(cx, now, Readers::Confirmations(confirmations), deadline);
         }
         local
     }
+}
 
-    /// Why a command is refused before it is proposed, if it is. `ahead` is the number of entries that are
-    /// committed and not applied.
-    fn refusal(&self, now: Nanos, deadline: Nanos, ahead: u64) -> Option<Reason> {
-        if self.local.stopping {
-            return Some(Reason::Stopped);
-        }
-        if deadline <= now {
-            return Some(Reason::Timeout);
-        }
-        // The command would be applied after its caller gave up, and would delay the later ones.
-        let ahead = ahead.max(self.replies.waiting() as u64);
-        self.machine
-            .is_overloaded(now, ahead, self.timeout)
-            .then_some(Reason::Busy)
-    }
+fn step_read<S: StateMachine>(cx: &mut Context<S>, now: Nanos, readers: Readers<S>, deadline: Nanos) {
+    // A follower asks the leader for a read index, but only a leader can confirm its own leadership.
+    let forward = matches!(readers, Readers::Reads(..));
+    let token = cx.replies.add_read(readers);
+    cx.node.step(
+        now,
+        Event::Read {
+            token,
+            forward,
+            deadline,
+        },
+    );
+}
 
-    fn reconfigure(&mut self, now: Nanos, changes: Vec<Change>, force: bool, reply: ChangeReply) {
-        if self.local.stopping {
-            let why = ChangeRefusal::Request(Reason::Stopped);
-            let _ = reply.send(Err(ChangeError::NotDone(why)));
-            return;
-        }
-        if self.attachment.seat().is_some() {
-            let _ = reply.send(Err(ChangeError::NotDone(ChangeRefusal::Level)));
-            return;
-        }
-        let token = self.replies.add_change(reply);
-        let deadline = now.saturating_add(self.timeout);
-        self.node.step(
-            now,
-            Event::Reconfigure {
-                token,
-                changes,
-                force,
-                deadline,
-            },
-        );
+/// Why a command is refused before it is proposed, if it is. `ahead` is the number of entries that are
+/// committed and not applied.
+fn refusal<S: StateMachine>(cx: &Context<S>, now: Nanos, deadline: Nanos, ahead: u64) -> Option<Reason> {
+    if cx.local.stopping {
+        return Some(Reason::Stopped);
     }
+    if deadline <= now {
+        return Some(Reason::Timeout);
+    }
+    // The command would be applied after its caller gave up, and would delay the later ones.
+    let ahead = ahead.max(cx.replies.waiting() as u64);
+    cx.machine
+        .is_overloaded(now, ahead, cx.timeout)
+        .then_some(Reason::Busy)
 }

@@ -12,7 +12,8 @@ use quorate_node::event::{Event, Nanos};
 use quorate_node::groups::Content;
 use tokio::time::Instant;
 
-use super::Driver;
+use super::Context;
+use super::repair::{self, RepairDriver};
 use crate::error::Fatal;
 use crate::group::events::EventKind;
 
@@ -104,87 +105,104 @@ impl Sampler {
     }
 }
 
-impl<S: StateMachine> Driver<S> {
+/// Compares this member's hashes with those of the others.
+#[derive(Default)]
+pub(super) struct StateCheck {
+    /// Reset whenever the state is replaced.
+    pub hashes: StateHashes,
+}
+
+impl StateCheck {
     /// Compares and sends this member's new hashes.
-    pub(super) fn take_samples(&mut self, samples: Vec<Sample>) {
-        for Sample {
-            index,
-            hash,
-            is_final,
-        } in samples
-        {
-            let (raft, asks) = (self.node.raft(), is_final);
+    pub(super) fn take_samples<S: StateMachine>(&mut self, cx: &mut Context<S>, samples: Vec<Sample>) {
+        for sample in samples {
+            let (index, hash, asks) = (sample.index, sample.hash, sample.is_final);
+            let raft = cx.node.raft();
             for peer in raft.config().members().into_iter().filter(|id| *id != raft.id()) {
-                self.send_content(peer, Content::StateHash { index, hash, asks });
+                cx.send_content(peer, Content::StateHash { index, hash, asks });
             }
             for peer in self.hashes.record(index, hash) {
-                self.report_divergence(peer, index);
+                report_divergence(cx, peer, index);
             }
         }
     }
 
-    pub(super) fn take_state_hash(&mut self, peer: NodeId, (index, hash): (Index, u64), asks: bool) {
+    /// Compares a peer's hash. If the peer `asks`, it gets this member's hash for the same entry.
+    pub(super) fn take_hash<S: StateMachine>(
+        &mut self,
+        cx: &mut Context<S>,
+        peer: NodeId,
+        index: Index,
+        hash: u64,
+        asks: bool,
+    ) {
         if let Some(hash) = self.hashes.own(index).filter(|_| asks) {
             let asks = false;
-            self.send_content(peer, Content::StateHash { index, hash, asks });
+            cx.send_content(peer, Content::StateHash { index, hash, asks });
         }
-        if self.node.raft().config().is_member(peer) && self.hashes.compare(peer, index, hash) {
-            self.report_divergence(peer, index);
+        if cx.node.raft().config().is_member(peer) && self.hashes.compare(peer, index, hash) {
+            report_divergence(cx, peer, index);
         }
     }
 
     /// Sends the hash of an idle state to the peers that have just been connected, since they may have missed it.
-    pub(super) fn resend_state_hash(&self, events: &[Event]) {
+    pub(super) fn resend_hash<S: StateMachine>(&self, cx: &Context<S>, events: &[Event]) {
+        let (index, asks) = (cx.machine.applied(), true);
         for event in events {
-            let index = self.machine.applied();
             if let Event::LinkUp(peer) = event
                 && let Some(hash) = self.hashes.own(index)
             {
-                let asks = true;
-                self.send_content(*peer, Content::StateHash { index, hash, asks });
+                cx.send_content(*peer, Content::StateHash { index, hash, asks });
             }
         }
-    }
-
-    fn report_divergence(&mut self, member: NodeId, index: Index) {
-        // A snapshot replaces the log before the state is flushed. A crash between the two would lose the entries
-        // that made the difference, so they are saved now.
-        self.machine.checkpoint(None);
-        self.again = true;
-        self.publish(self.node.raft().term(), EventKind::Diverged { member, index });
     }
 
     /// If this member's state cannot be that of a majority, repairs it, or fails if there is no majority either.
-    pub(super) fn check_agreement(&mut self, now: Nanos) -> Result<(), Fatal> {
-        self.update_dispute();
-        let standing = self.node.judge_samples(now, &mut self.hashes);
-        if matches!(standing, Standing::Plausible | Standing::InDoubt) {
-            let is_in_doubt = standing == Standing::InDoubt;
-            if std::mem::replace(&mut self.repairing.is_in_doubt, is_in_doubt) != is_in_doubt {
-                self.update_refusal();
+    pub(super) fn judge<S: StateMachine>(
+        &mut self,
+        cx: &mut Context<S>,
+        now: Nanos,
+        repair: &mut RepairDriver,
+    ) -> Result<(), Fatal> {
+        // A dispute begins with a differing hash, and ends when a quorum confirms this member's.
+        if let Some(is_disputed) = cx.attachment.is_disputed() {
+            let config = cx.node.raft().config();
+            if is_disputed || self.hashes.differing().keys().any(|id| config.is_member(*id)) {
+                let is_confirmed = cx.node.is_confirmed_by(&self.hashes);
+                repair::set_disputed(cx, !is_confirmed);
             }
+        }
+        let standing = cx.node.judge_samples(now, &mut self.hashes);
+        if matches!(standing, Standing::Plausible | Standing::InDoubt) {
+            repair.set_in_doubt(cx, standing == Standing::InDoubt);
             return Ok(());
         }
         let describe = |(id, index): (&NodeId, &Index)| {
-            format!(
-                "member {:x} after entry {index}",
-                self.attachment.public_id(*id).0
-            )
+            let id = cx.attachment.public_id(*id).0;
+            format!("member {id:x} after entry {index}")
         };
         let others: Vec<String> = self.hashes.differing().iter().map(describe).collect();
         let why = format!(
             "the state of member {:x} has diverged: its hash differs from that of {}. Either `apply` is not \
              deterministic, or the members began with different states",
-            self.local.id.0,
+            cx.local.id.0,
             others.join(" and ")
         );
         let damage = Damage::new(DamageKind::Diverged, why);
         if standing == Standing::NoMajority {
-            return self.give_up(damage, "");
+            return repair.give_up(cx, damage, "");
         }
-        self.again = true;
-        self.take_damage(damage)?;
+        cx.again = true;
+        repair.take_damage(cx, damage)?;
         self.hashes = StateHashes::default();
         Ok(())
     }
+}
+
+fn report_divergence<S: StateMachine>(cx: &mut Context<S>, member: NodeId, index: Index) {
+    // A snapshot replaces the log before the state is flushed. A crash between the two would lose the entries
+    // that made the difference, so they are saved now.
+    cx.machine.checkpoint(None);
+    cx.again = true;
+    cx.publish(EventKind::Diverged { member, index });
 }

@@ -1,13 +1,12 @@
-//! Stopping in order: refuse new proposals, transfer leadership, wait for the pending proposals, flush the
+//! A clean shutdown: refuse new proposals, transfer leadership, wait for the pending proposals, flush the
 //! state machine. Dropping the driver then closes connections and threads.
 
 use quorate_base::{Index, StateMachine};
-use quorate_node::event::{Event, Nanos};
+use quorate_node::event::Nanos;
 use quorate_raft::quorum::has_quorum;
 
-use super::{Attachment, Driver};
+use super::{Context, transfer};
 use crate::group::events::TransferReason;
-use crate::host::disk_thread::DiskOp;
 
 /// How far stopping has come.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -35,83 +34,101 @@ impl Stop {
     }
 }
 
-impl<S: StateMachine> Driver<S> {
-    pub(super) fn begin_stopping(&mut self, now: Nanos) {
-        if self.stop != Stop::No {
-            return;
-        }
-        self.local.stopping = true;
-        self.stop = Stop::HandOver {
-            until: now + self.election,
-        };
-        // One of many groups hands over in `yield_leadership`.
-        if self.attachment.seat().is_some() {
-            return;
-        }
-        tracing::info!("stopping");
-        if self.can_hand_over() {
-            self.step_transfer(now, Event::Transfer(None), TransferReason::Shutdown);
-        }
+/// Begins the shutdown, unless it has begun.
+pub(super) fn begin<S: StateMachine>(cx: &mut Context<S>, now: Nanos) {
+    if cx.stop != Stop::No {
+        return;
     }
+    cx.local.stopping = true;
+    cx.stop = Stop::HandOver {
+        until: now + cx.election,
+    };
+    // A hosted group hands over in `attachment::yield_leadership`.
+    if cx.attachment.stops_with_host() {
+        return;
+    }
+    tracing::info!("stopping");
+    if can_hand_over(cx) {
+        transfer::start(cx, now, None, TransferReason::Shutdown);
+    }
+}
 
-    pub(super) fn continue_stopping(&mut self, now: Nanos) {
-        if let Stop::HandOver { until } = self.stop {
-            // Without a connected successor there is nobody to hand over to.
-            let handed_over = !self.can_hand_over();
-            let is_over = (handed_over && self.replies.waiting() == 0) || now >= until;
-            if is_over && self.attachment.seat().is_some() {
-                // Thousands of checkpoints would take longer than applying the shared log again.
-                self.stop = Stop::Done;
-            } else if is_over {
-                self.stop = Stop::Witness {
-                    until: now + 2 * self.election,
-                };
-                // Leaving may have effects, and this turn has already carried out its own.
-                self.again |= self.node.witness_status().is_some();
-            }
-        }
-        if let Stop::Witness { until } = self.stop
-            && ((self.node.leave_witness() && !self.awaits_new_term()) || now >= until)
-        {
-            self.stop = Stop::Flush {
-                upto: self.machine.applied(),
-                until: now.saturating_add(self.flush_timeout),
+/// Takes the shutdown through all the steps that need no further waiting.
+pub(super) fn advance<S: StateMachine>(cx: &mut Context<S>, now: Nanos) {
+    if let Stop::HandOver { until } = cx.stop {
+        // Without a connected successor there is nobody to hand over to.
+        let handed_over = !can_hand_over(cx);
+        let is_over = (handed_over && cx.replies.waiting() == 0) || now >= until;
+        if is_over && cx.attachment.stops_with_host() {
+            // Thousands of checkpoints would take longer than applying the shared log again.
+            cx.stop = Stop::Done;
+        } else if is_over {
+            cx.stop = Stop::Witness {
+                until: now + 2 * cx.election,
             };
-            self.machine.make_urgent();
+            // Leaving may have effects, and this turn has already carried out its own.
+            cx.again |= cx.node.witness_status().is_some();
         }
-        if let Stop::Flush { upto, until } = self.stop {
-            let flushed = self.machine.is_flushed(upto);
-            if !flushed && now >= until {
-                tracing::warn!("timed out waiting for the state machine to flush");
-            }
-            if flushed || now >= until {
-                self.record_last_checkpoint(now);
-                self.stop = Stop::Done;
-            }
+    }
+    if let Stop::Witness { until } = cx.stop
+        && ((cx.node.leave_witness() && !awaits_new_term(cx)) || now >= until)
+    {
+        cx.stop = Stop::Flush {
+            upto: cx.machine.applied(),
+            until: now.saturating_add(cx.flush_timeout),
+        };
+        cx.machine.make_urgent();
+    }
+    if let Stop::Flush { upto, until } = cx.stop {
+        let flushed = cx.machine.is_flushed(upto);
+        if !flushed && now >= until {
+            tracing::warn!("timed out waiting for the state machine to flush");
+        }
+        if flushed || now >= until {
+            // The disk thread finishes this write after the driver has ended.
+            cx.node.record_checkpoint(now);
+            cx.attachment.submit_last_writes(&mut cx.node);
+            cx.stop = Stop::Done;
+        }
+    }
+}
+
+/// A leader that commits with the witness's help (a *cover*) stays, unless it reaches a majority of the voters again.
+/// Its successor would have no quorum, and that successor's first entry would lock the other half out.
+fn can_hand_over<S: StateMachine>(cx: &Context<S>) -> bool {
+    let raft = cx.node.raft();
+    let is_stranded =
+        raft.cover().is_some() && !has_quorum(raft.config(), |id| id == raft.id() || cx.is_connected(id));
+    cx.is_leader() && transfer::has_successor(cx) && !is_stranded
+}
+
+/// Whether a leader is just being elected. The witness would refuse this member without that leader's first entry.
+fn awaits_new_term<S: StateMachine>(cx: &Context<S>) -> bool {
+    let raft = cx.node.raft();
+    let has_entry = raft.log().term_at(raft.durable()) == Some(raft.term());
+    cx.node.witness_status().is_some() && !has_entry && transfer::has_successor(cx)
+}
+
+/// This member has been removed from its group, and is about to end.
+pub(super) struct Removal {
+    /// Until then a leader may still transfer its leadership to a remaining member.
+    pub deadline: Nanos,
+    pub was_leader: bool,
+}
+
+impl Removal {
+    pub(super) fn begin<S: StateMachine>(cx: &mut Context<S>, now: Nanos) -> Removal {
+        if cx.attachment.logs_routine_events() {
+            tracing::warn!("this member has been removed from the cluster");
+        }
+        cx.local.stopping = true;
+        Removal {
+            deadline: now + cx.election,
+            was_leader: cx.is_leader(),
         }
     }
 
-    /// A successor within a cover would have no quorum, and its first entry would lock the other half out.
-    fn can_hand_over(&self) -> bool {
-        let raft = self.node.raft();
-        let is_stranded = raft.cover().is_some()
-            && !has_quorum(raft.config(), |id| id == raft.id() || self.is_connected(id));
-        self.node_leads() && self.successor_is_connected() && !is_stranded
-    }
-
-    /// Whether a leader is just being elected. The witness would refuse this member without that leader's first entry.
-    fn awaits_new_term(&self) -> bool {
-        let raft = self.node.raft();
-        let has_entry = raft.log().term_at(raft.durable()) == Some(raft.term());
-        self.node.witness_status().is_some() && !has_entry && self.successor_is_connected()
-    }
-
-    /// The disk thread finishes this write after the driver has ended. No other effect matters any more.
-    fn record_last_checkpoint(&mut self, now: Nanos) {
-        self.node.record_checkpoint(now);
-        if let Attachment::Root(root) = &self.attachment {
-            root.log
-                .put(self.node.take_effects().log.into_iter().map(DiskOp::Log));
-        }
+    pub(super) fn is_complete<S: StateMachine>(&self, cx: &Context<S>, now: Nanos) -> bool {
+        now >= self.deadline || !cx.is_leader()
     }
 }

@@ -2,13 +2,14 @@
 //! before that, since its greetings name its addresses. But members that start later, or have moved as well,
 //! look up its address in the log.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_base::{Backoff, StateMachine};
+use quorate_base::{Backoff, NodeId, StateMachine};
 
+use super::Members;
 use crate::error::{ChangeError, ChangeRefusal};
-use crate::group::driver::Driver;
-use crate::group::handle::Handle;
+use crate::group::handle::{Handle, Shared};
 use crate::group::membership::{Member, MemberChange};
 use crate::host::peer::Links;
 use crate::host::peer::own_addresses::OwnAddresses;
@@ -19,23 +20,27 @@ const BACKOFF: Backoff<Duration> = Backoff::new(Duration::from_secs(1), Duration
 /// whole. So a concurrent change of another part of it may write the old address again.
 const RECHECK_WITHIN: Duration = Duration::from_secs(10);
 
-impl<S: StateMachine> Driver<S> {
-    /// Starts the task that corrects the addresses, once the membership lists this node.
-    pub(super) fn update_own_address(&mut self, links: &Links) {
-        let id = self.node.raft().id();
-        let Some(listed) = self.members.membership.members.get(&id) else {
+impl Members {
+    /// Starts the task that corrects the addresses, once the membership lists this node, whose ID is `id`.
+    pub(super) fn update_own_address<S: StateMachine>(
+        &mut self,
+        id: NodeId,
+        links: &Links,
+        shared: &Arc<Shared<S>>,
+    ) {
+        let Some(listed) = self.membership.members.get(&id) else {
             return;
         };
-        if std::mem::replace(&mut self.members.updates_address, true) {
+        if std::mem::replace(&mut self.updates_address, true) {
             return;
         }
-        let configured = self.members.own_addresses(id).to_vec();
+        let configured = self.own_addresses(id).to_vec();
         let listed = listed.addresses.clone();
         links.set_own_addresses(configured.clone());
         if configured.is_empty() || listed.is_empty() {
             return;
         }
-        let (handle, links) = (Handle::new(self.shared.clone()), links.clone());
+        let (handle, links) = (Handle::new(shared.clone()), links.clone());
         links.clone().spawn(async move {
             match links.record_addresses(configured, listed).await {
                 None => {}
