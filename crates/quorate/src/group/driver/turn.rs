@@ -30,7 +30,7 @@ impl<S: StateMachine> Driver<S> {
         self.start_work(now, local_reads)?;
         self.carry_out_effects(now)?;
         self.stop_or_restore(now);
-        // The phases above may all change the status, which must be published before any caller is answered.
+        // The phases above may all change the status, so it is published only now, and the results with it.
         publish(&mut self.cx, now);
         hand_off(&mut self.cx, now);
         Ok(now)
