@@ -26,7 +26,7 @@ use super::slots::{FailedState, Slot, Slots};
 use crate::config::Config;
 use crate::config::tuning::{Tuning, node_config};
 use crate::error::Fatal;
-use crate::group::driver::{Attachment, DirectoryGuard, Driver, Machine, Parts, Seat, Sharing};
+use crate::group::driver::{Attachment, DirectoryGuard, Driver, HostedReplica, Machine, Parts, Sharing};
 use crate::group::handle::{Ending, Handle, Hosting, Shared};
 use crate::group::inbox::Done;
 use crate::host::census::GroupEvent;
@@ -449,7 +449,7 @@ impl<S: StateMachine> Host<S> {
             .log
             .group(group, reports, lane.clone(), Staging::new(disk.clone()));
         let (guard, machine_gone) = DirectoryGuard::new(self.guard.clone());
-        let mut seat = Seat::new(group, &mut node, self.router.clone(), log.clone());
+        let mut seat = HostedReplica::new(group, &mut node, self.router.clone(), log.clone());
         seat.is_disputed = is_disputed;
         let (slots, router, handle) = (
             self.slots.clone(),
