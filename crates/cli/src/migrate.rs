@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use quorate_backup::migrate::{Migration, Monitor, Peer, SourceCluster, SourceWrites, Target, check_source};
 use quorate_client::proxy::ClientForwarder;
+use quorate_member::peer_url;
 use quorate_server::{MigrationStatus, ServerConfig, Serves, listen_for_clients, raise_descriptor_limit};
 use tokio::runtime::Builder;
 
@@ -149,16 +150,17 @@ fn cannot_start(error: std::io::Error) -> Failure {
 }
 
 fn target_of(config: &ServerConfig) -> Target {
-    let members = config.members.iter().map(|(id, member)| {
-        let (name, urls) = (member.name.clone(), member.peer_urls.clone());
+    let members = config.node.members.iter().map(|(id, member)| {
+        let name = member.name.clone();
+        let urls = member.addresses.iter().map(|at| peer_url(at)).collect();
         (*id, Peer { name, urls })
     });
     Target {
-        id: config.id,
-        cluster: config.cluster,
+        id: config.node.id,
+        cluster: config.node.cluster,
         members: members.collect(),
-        data_dir: config.data_dir.clone(),
-        quota: config.quota,
+        data_dir: config.node.data_dir.clone(),
+        quota: config.member.quota,
     }
 }
 
@@ -216,26 +218,23 @@ fn listen(
 /// The hosts for which the new member's clients verify a certificate.
 fn tls_hosts(config: &ServerConfig) -> Vec<String> {
     // Unix sockets do not parse, and are not forwarded.
-    let urls = config.advertise_clients.iter().flat_map(|url| Url::parse(url));
+    let urls = config.member.client_urls.iter().flat_map(|url| Url::parse(url));
     let hosts: BTreeSet<_> = urls.filter(|url| url.tls).map(|url| url.host).collect();
     hosts.into_iter().collect()
 }
 
 /// Where clients will find the new member.
 fn client_addresses(config: &ServerConfig) -> Vec<SocketAddr> {
-    let ports = config
-        .more_ports
-        .iter()
-        .filter(|port| port.serves != Serves::Metrics);
-    let others = ports.filter_map(|port| port.address.port());
+    let ports = config.ports.iter().filter(|port| port.serves != Serves::Metrics);
     // An address may be listed both with and without TLS.
-    let all: BTreeSet<_> = config.listen_clients.iter().copied().chain(others).collect();
+    let all: BTreeSet<_> = ports.filter_map(|port| port.address.port()).collect();
     all.into_iter().collect()
 }
 
 #[cfg(test)]
 mod tests {
     use quorate::NodeId;
+    use quorate_server::Port;
 
     use super::*;
 
@@ -243,7 +242,7 @@ mod tests {
     fn an_address_that_is_listed_twice_is_bound_once() {
         let address = SocketAddr::from(([127, 0, 0, 1], 1));
         let mut config = ServerConfig::new(NodeId(1), 7, Default::default(), "data");
-        config.listen_clients = vec![address, address];
+        config.ports = vec![Port::plain(address); 2];
         assert_eq!(client_addresses(&config), [address]);
     }
 }

@@ -16,8 +16,7 @@ use std::sync::Arc;
 use quorate::rejoin::Cause;
 use quorate::{Handle, Joined, Membership, Owner, StartError, Transport};
 use quorate_server::{
-    API_VERSION, Address, ConsulPort, Hooks, KvMachine, Member, Port, ServerConfig, ServerOptions, Serves,
-    ZooKeeperPort,
+    API_VERSION, Address, ConsulPort, Hooks, KvMachine, Port, ServerConfig, Serves, ZooKeeperPort,
 };
 
 use crate::client::Failure;
@@ -115,8 +114,8 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
         });
         problems.extend(prepared.map_err(Failure::from).err());
     }
-    settings.data_dir = node_dir;
-    if settings.joins {
+    settings.server.node.data_dir = node_dir;
+    if settings.server.node.join {
         let text = "a member that joins an existing cluster receives its data from that cluster; start it \
              with `quorate serve`";
         problems.push(Failure::usage(text));
@@ -131,7 +130,7 @@ pub fn start_of(args: Vec<String>) -> Result<Start, Failure> {
     });
     match all {
         Some(failure) => Err(failure),
-        None => Ok(Start::Founder(Box::new(server_config(settings)), peers)),
+        None => Ok(Start::Founder(Box::new(settings.server), peers)),
     }
 }
 
@@ -142,25 +141,23 @@ pub fn check_log(args: Vec<String>) -> Result<(), Failure> {
 
 /// Tries to listen at each address, and yields the errors.
 fn unavailable_addresses(settings: &Settings) -> impl Iterator<Item = Failure> {
+    let server = &settings.server;
     let peers = settings
         .listen_peers
         .tls
         .iter()
         .chain(&settings.listen_peers.plain);
-    let addresses = peers.chain(settings.ports.iter().map(|port| &port.address));
-    let zookeeper = settings
+    let addresses = peers.chain(server.ports.iter().map(|port| &port.address));
+    let zookeeper = server
         .zookeeper_ports
         .iter()
         .map(|port| Address::Tcp(port.address));
-    let consul = settings
-        .consul_ports
-        .iter()
-        .map(|port| Address::Tcp(port.address));
+    let consul = server.consul_ports.iter().map(|port| Address::Tcp(port.address));
     addresses
         .cloned()
         .chain(zookeeper)
         .chain(consul)
-        .chain(settings.dns_ports.iter().copied().map(Address::Tcp))
+        .chain(server.dns_ports.iter().copied().map(Address::Tcp))
         .filter_map(|address| bind(&[address]).err())
 }
 
@@ -250,13 +247,13 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         unavailable_addresses(&settings).next().map_or(Ok(()), Err)?;
     }
     let node_dir = if is_damaged && !values.rejoins() {
-        layout.node_dir(&settings.data_dir, values.program)?
+        layout.node_dir(&settings.server.node.data_dir, values.program)?
     } else {
         data_dir::prepare(layout, values, &settings)?
     };
     // A member that joins, or that has run here before, bootstraps no empty cluster.
     if is_volume_checked && layout == Layout::Empty && !joins && !data_dir::has_remains(&node_dir) {
-        data_dir::check_volume(&settings.data_dir)?;
+        data_dir::check_volume(&settings.server.node.data_dir)?;
     }
     let owner = match quorate::owner(&node_dir) {
         Err(error) if is_loss(&error) => None,
@@ -269,17 +266,19 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
         recover::force(&node_dir)?;
     }
     announce(&settings);
-    settings.data_dir = node_dir;
+    settings.server.node.data_dir = node_dir;
     crate::block_on(async {
         let partition = Partition::of_this_process();
         let transport = transport(&settings, &peer_tls, partition.as_ref())?;
-        let mut config = server_config(settings.clone());
-        (config.join, config.listeners) = (settings.joins, listeners);
+        let mut config = settings.server.clone();
+        config.listeners = listeners;
+        config.dropped_log_lines = logging::dropped_lines();
+        config.member.audit_log = audit.as_ref().map(quorate_server::AuditWriter::log);
         (config.client_tls, config.peer_tls) = (client_tls, peer_tls);
         if transport.is_some() {
             // The transport listens by itself.
-            config.listen_peers.clear();
-            config.transport = transport.clone();
+            config.node.listen_peers.clear();
+            config.node.transport = transport.clone();
         }
         let failed = |error: std::io::Error| Failure::refused(format!("cannot handle signals: {error}"));
         let parent = values
@@ -291,14 +290,12 @@ fn run_logged(values: &Values, listeners: Vec<Arc<TcpListener>>) -> Result<(), F
             notify::tell("STOPPING=1");
         };
         let process = Process {
-            may_bootstrap: !returns && !settings.joins,
+            may_bootstrap: !returns && !settings.server.node.join,
             values,
             settings,
             transport,
         };
-        let mut options = process.options();
-        options.audit_log = audit.as_ref().map(quorate_server::AuditWriter::log);
-        if let Err(exit) = quorate_server::supervise(config, options, policy, process, stop).await {
+        if let Err(exit) = quorate_server::supervise(config, policy, process, stop).await {
             notify::tell("STOPPING=1");
             return Err(if exit.is_final {
                 Failure::must_not_restart(exit.to_string())
@@ -338,44 +335,22 @@ impl Hooks for Process<'_> {
         {
             return Some(failure.message);
         }
-        data_dir::restrict_permissions(&self.settings.data_dir);
+        data_dir::restrict_permissions(&self.settings.server.node.data_dir);
         None
     }
 
     async fn serving(&mut self, node: Handle<KvMachine>, ready: impl Future<Output = ()>) -> Infallible {
         // A new member has had no data until now.
         data_dir::try_guard_against_etcd(Path::new(self.values.get("data-dir")));
-        warn_if_alone(&self.settings, &node.status().membership);
+        warn_if_alone(&self.settings.server.node, &node.status().membership);
         let patience = tokio::time::sleep(notify::READY_WITHOUT_MAJORITY);
         notify::when_ready(ready, patience, notify::tell).await
     }
 }
 
-impl Process<'_> {
-    fn options(&self) -> ServerOptions {
-        let (settings, values) = (&self.settings, self.values);
-        let mut options = ServerOptions::default();
-        options.dropped_log_lines = logging::dropped_lines();
-        options.memory_limit = settings.memory_limit;
-        options.finalize_after = settings.finalize_after;
-        [options.zookeeper_retention, options.consul_retention] = settings.retentions;
-        options.repair = settings.repair;
-        options.initial_witness = settings.initial_witness.clone();
-        options.witness_credentials = settings.witness_credentials.clone();
-        options.lease_checkpoints = settings.lease_checkpoints;
-        options.console = values.is_true("enable-console");
-        options.zookeeper_ports = settings.zookeeper_ports.clone();
-        options.zookeeper = settings.zookeeper.clone();
-        options.consul_ports = settings.consul_ports.clone();
-        options.consul = settings.consul.clone();
-        options.dns_ports = settings.dns_ports.clone();
-        options
-    }
-}
-
 /// After an import or a restore of one member, the flags may already list those that are yet to be added.
-fn warn_if_alone(settings: &Settings, membership: &Membership) {
-    if settings.members.len() > 1 && !settings.joins && !data_dir::has_had_peers(membership) {
+fn warn_if_alone(node: &quorate::Config, membership: &Membership) {
+    if node.members.len() > 1 && !node.join && !data_dir::has_had_peers(membership) {
         tracing::warn!(
             "--initial-cluster lists other members, but is ignored: the data directory belongs to a cluster that has \
              only ever had this member, so it runs alone. To form one cluster, start all members with empty data \
@@ -385,25 +360,26 @@ fn warn_if_alone(settings: &Settings, membership: &Membership) {
 }
 
 fn announce(settings: &Settings) {
+    let server = &settings.server;
     let shown = |address: &dyn Display, tls: bool| match tls {
         true => format!("https://{address}"),
         false => address.to_string(),
     };
     let is_for_clients = |port: &&Port| port.serves != Serves::Metrics;
-    let clients = settings.ports.iter().filter(is_for_clients);
+    let clients = server.ports.iter().filter(is_for_clients);
     let clients: Vec<String> = clients.map(|port| shown(&port.address, port.tls)).collect();
     let plain = settings.listen_peers.plain.iter().map(|at| shown(at, false));
     let tls = settings.listen_peers.tls.iter().map(|at| shown(at, true));
     let peers: Vec<String> = plain.chain(tls).collect();
     let url = |port: &ZooKeeperPort| format!("{}://{}", if port.tls { "tls" } else { "tcp" }, port.address);
-    let zookeeper: Vec<String> = settings.zookeeper_ports.iter().map(url).collect();
+    let zookeeper: Vec<String> = server.zookeeper_ports.iter().map(url).collect();
     let url = |port: &ConsulPort| shown(&port.address, port.tls);
-    let dns = Vec::from_iter(settings.dns_ports.iter().map(ToString::to_string));
-    let consul: Vec<String> = settings.consul_ports.iter().map(url).collect();
+    let dns = Vec::from_iter(server.dns_ports.iter().map(ToString::to_string));
+    let consul: Vec<String> = server.consul_ports.iter().map(url).collect();
     tracing::info!(
         version = env!("CARGO_PKG_VERSION"),
-        name = settings.name,
-        data_dir = %settings.data_dir.display(),
+        name = server.node.name,
+        data_dir = %server.node.data_dir.display(),
         clients = clients.join(","),
         peers = peers.join(","),
         zookeeper = (!zookeeper.is_empty()).then(|| zookeeper.join(",")),
@@ -414,56 +390,4 @@ fn announce(settings: &Settings) {
     if let Some(warning) = crate::profile::WARNING {
         tracing::warn!("{warning}");
     }
-}
-
-/// Turns the settings into the configuration of the server.
-pub fn server_config(settings: Settings) -> ServerConfig {
-    let members = settings.members.iter().map(|(id, member)| {
-        let peer_urls = member.peer_urls.iter().map(ToString::to_string).collect();
-        let name = member.name.clone();
-        (*id, Member { name, peer_urls })
-    });
-    let mut config = ServerConfig::new(
-        settings.id,
-        settings.cluster_id,
-        members.collect(),
-        settings.data_dir,
-    );
-    config.name = settings.name;
-    config.token = Some(settings.token);
-    config.priority = settings.priority;
-    config.lease_reads = settings.lease_reads;
-    config.strict_reconfig_check = settings.strict_reconfig_check;
-    config.max_learners = settings.max_learners;
-    config.listen_peers = settings
-        .listen_peers
-        .plain
-        .iter()
-        .filter_map(Address::port)
-        .collect();
-    config.more_ports = settings.ports;
-    config.auto_compaction = settings.auto_compaction;
-    config.quota = settings.quota;
-    config.backup = settings.backup;
-    config.json_gateway = settings.json_gateway;
-    config.max_concurrent_streams = settings.max_concurrent_streams;
-    (config.keep_alive_interval, config.keep_alive_timeout) = settings.keep_alive;
-    config.advertise_clients = settings
-        .advertise_clients
-        .iter()
-        .map(ToString::to_string)
-        .collect();
-    config.auth = settings.auth;
-    config.slow_request = settings.slow_request;
-    config.consistency = settings.consistency;
-    config.cors = settings.cors;
-    config.host_whitelist = settings.host_whitelist;
-    config.heartbeat = settings.heartbeat;
-    config.election = settings.election;
-    config.max_txn_ops = settings.max_txn_ops;
-    config.max_request_bytes = settings.max_request_bytes;
-    config.progress_interval = settings.progress_interval;
-    config.extensive_metrics = settings.extensive_metrics;
-    config.client_threads = settings.client_threads;
-    config
 }

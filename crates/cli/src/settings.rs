@@ -1,4 +1,8 @@
-//! The checked settings of `quorate serve`: addresses, members, ids, limits. Nothing is bound here.
+//! Checks the flags of `quorate serve`, and writes them into a [`ServerConfig`]. Nothing is bound here.
+//!
+//! To find where a flag of `flags::table` takes effect, look up the field that it sets in [`Settings::new`] or
+//! [`read_options`], and then the code that reads this field. The flags that only this program acts on, such as those
+//! of the logs, are read from [`Values`] in `serve` and `logging`.
 //!
 //! The checks and defaults are etcd's, with one exception. etcd makes the operator write the same URL twice.
 //! Here an advertised URL that is not given comes from `--initial-cluster` or from the listening URL.
@@ -12,126 +16,33 @@ mod members;
 mod witness;
 mod zookeeper;
 
-use std::collections::BTreeMap;
 use std::fmt;
-use std::path::PathBuf;
-use std::time::Duration;
 
 use quorate::Priority;
 use quorate::tls::TlsOptions;
-use quorate_base::NodeId;
-use quorate_server::backup::archive::BackupOptions;
-use quorate_server::{
-    AuthOptions, ConsistencyChecks, ConsulOptions, ConsulPort, MemoryLimit, Port, Retention,
-    ZooKeeperOptions, ZooKeeperPort, ids,
-};
+use quorate_member::ids;
+use quorate_server::{Address, ServerConfig};
 
 pub use addresses::Listen;
-use addresses::{TakenAddresses, advertised, flag_of, peer_addresses, ports, urls};
+use addresses::{TakenAddresses, advertised, flag_of, peer_addresses, ports, texts, urls};
 pub(crate) use limits::memory_limit;
-use limits::{
-    auto_compaction, backup, client_threads, finalize_after, keep_alive, max_concurrent_streams,
-    max_learners, max_request_bytes, progress_interval, slow_request, timing,
-};
-pub use members::Member;
 use members::{Founders, founders, returning};
 
 use crate::flags::Values;
 use crate::tls::Side;
-use crate::urls::{Url, UrlError};
+use crate::urls::UrlError;
 
-/// All settings of a server.
+/// The configuration of a server, and what `serve` still has to open for it.
 #[derive(Clone, Debug)]
 pub struct Settings {
-    /// This member's name.
-    pub name: String,
-    /// This member's id, if it founds the cluster.
-    pub id: NodeId,
-    /// The cluster's id, if this member founds it.
-    pub cluster_id: u64,
-    /// All members that the flags name, this one included.
-    pub members: BTreeMap<NodeId, Member>,
-    /// `--initial-cluster-state=existing`: without a data directory the member joins a running cluster.
-    pub joins: bool,
-    /// `--initial-cluster-token`
-    pub token: String,
-    /// The directory of the log and the store.
-    pub data_dir: PathBuf,
-    /// Addresses to bind for peers.
+    /// The IDs in its `node` are those that this member has if it bootstraps the cluster.
+    pub server: ServerConfig,
+    /// All addresses to bind for peers. The node can bind only plain TCP ports; the others need a transport.
     pub listen_peers: Listen,
-    /// Addresses to bind for clients, and what is served at each.
-    pub ports: Vec<Port>,
-    /// Addresses to bind for ZooKeeper clients.
-    pub zookeeper_ports: Vec<ZooKeeperPort>,
-    /// The settings of their front end.
-    pub zookeeper: ZooKeeperOptions,
-    /// Addresses to bind for Consul clients.
-    pub consul_ports: Vec<ConsulPort>,
-    /// The settings of their front end.
-    pub consul: ConsulOptions,
-    /// Addresses to bind for DNS.
-    pub dns_ports: Vec<std::net::SocketAddr>,
-    /// How much history is kept.
-    pub auto_compaction: Option<Retention>,
-    /// How many bytes the store may take.
-    pub quota: Option<u64>,
-    /// Where everything that is committed is saved, too.
-    pub backup: Option<BackupOptions>,
-    /// Whether the API is served as JSON over HTTP.
-    pub json_gateway: bool,
-    /// How many calls a client may have under way on one connection.
-    pub max_concurrent_streams: u32,
-    /// When a silent client is pinged, and how long it may take to answer.
-    pub keep_alive: (Duration, Duration),
-    /// Certificates for connections between members.
+    /// The certificate files for connections between members.
     pub peer_tls: Option<TlsOptions>,
-    /// Certificates for clients.
+    /// The certificate files for clients.
     pub client_tls: Option<TlsOptions>,
-    /// Client URLs for the member list.
-    pub advertise_clients: Vec<Url>,
-    /// How users log in.
-    pub auth: AuthOptions,
-    /// Origins of web pages that may use the HTTP API.
-    pub cors: Vec<String>,
-    /// Further names of this server for such pages.
-    pub host_whitelist: Vec<String>,
-    /// The time between two heartbeats of a leader.
-    pub heartbeat: Duration,
-    /// The shortest silence after which a follower campaigns.
-    pub election: Duration,
-    /// The election priority.
-    pub priority: Priority,
-    /// Whether reads rely on the clocks of the members.
-    pub lease_reads: bool,
-    /// Whether the leader records the remaining TTL of leases.
-    pub lease_checkpoints: bool,
-    /// When members compare their keys.
-    pub consistency: ConsistencyChecks,
-    /// Scrubbing and the repair of the store.
-    pub repair: quorate_member::RepairOptions,
-    /// Whether changes that cost the quorum are refused.
-    pub strict_reconfig_check: bool,
-    /// How many learners may be added.
-    pub max_learners: usize,
-    /// How many operations a transaction may have.
-    pub max_txn_ops: usize,
-    /// Largest request, in bytes.
-    pub max_request_bytes: usize,
-    /// Requests that take longer are logged.
-    pub slow_request: Duration,
-    /// The time between two progress notifications to an idle watcher.
-    pub progress_interval: Duration,
-    pub extensive_metrics: bool,
-    /// How many threads serve clients.
-    pub client_threads: usize,
-    /// `None`: the server derives it.
-    pub memory_limit: Option<MemoryLimit>,
-    /// `None`: upgrades are finalized only on request.
-    pub finalize_after: Option<Duration>,
-    pub initial_witness: Option<String>,
-    pub witness_credentials: quorate_server::backup::witness::Credentials,
-    /// How long ZooKeeper's and Consul's history is kept.
-    pub retentions: [Duration; 2],
 }
 
 /// Why the flags are not accepted.
@@ -200,113 +111,105 @@ impl Settings {
             true => returning(values, &listen_peer_urls),
             false => founders(values, &listen_peer_urls),
         };
-        let founders = errors.or_nothing(members.map(Some));
+        let Founders { id, members } = errors.or_nothing(members);
+        let cluster = ids::cluster_id(members.keys().copied());
+        let mut server = ServerConfig::new(id, cluster, members, values.get("data-dir"));
+        server.node.name = values.get("name").to_owned();
+        server.node.join = values.get("initial-cluster-state") == "existing";
+        server.node.token = Some(values.get("initial-cluster-token").to_owned());
+        server.member.client_urls = texts(&advertise_clients);
+
         let listen_peers = errors.or_nothing(peer_addresses(values, &listen_peer_urls));
-        let ports = errors.or_nothing(ports(values, &listen_client_urls));
-        let mut taken = TakenAddresses::new(&ports, &listen_peers);
-        let zookeeper_ports = errors.or_nothing(zookeeper::ports(values, &mut taken));
-        let zookeeper = zookeeper::options(values, &mut errors);
-        let consul_ports = errors.or_nothing(consul::ports(values, &mut taken));
-        let dns_ports = errors.or_nothing(consul::dns_ports(values, &mut taken));
-        let consul = errors.or_nothing(consul::options(values));
-        let data_dir = errors.or_nothing(data_dir(values));
-        let (heartbeat, election) = errors.or_nothing(timing(values));
-        let max_learners = errors.or_nothing(max_learners(values));
-        let max_request_bytes = errors.or_nothing(max_request_bytes(values));
-        let max_concurrent_streams = errors.or_nothing(max_concurrent_streams(values));
-        let client_threads = errors.or_nothing(client_threads(values));
-        let memory_limit = errors.or_nothing(memory_limit(values));
-        let retentions = ["zookeeper-retention", "consul-retention"]
-            .map(|flag| errors.or_nothing(limits::retention(values, flag)));
-        let finalize_after = errors.or_nothing(finalize_after(values));
-        let initial_witness = errors.or_nothing(witness::initial(values));
-        let witness_credentials = errors.or_nothing(witness::credentials(values));
-        let auto_compaction = errors.or_nothing(auto_compaction(values));
-        let backup = errors.or_nothing(backup(values));
-        let auth = errors.or_nothing(auth::options(values));
-        let repair = errors.or_nothing(consistency::repair(values));
-        let consistency = errors.or_nothing(consistency::checks(values));
+        server.node.listen_peers = listen_peers.plain.iter().filter_map(Address::port).collect();
+        server.ports = errors.or_nothing(ports(values, &listen_client_urls));
+        let mut taken = TakenAddresses::new(&server.ports, &listen_peers);
+        server.zookeeper_ports = errors.or_nothing(zookeeper::ports(values, &mut taken));
+        server.zookeeper = zookeeper::options(values, &mut errors);
+        server.consul_ports = errors.or_nothing(consul::ports(values, &mut taken));
+        server.dns_ports = errors.or_nothing(consul::dns_ports(values, &mut taken));
+        server.consul = errors.or_nothing(consul::options(values));
+
+        errors.or_nothing(check_data_dir(values));
+        read_options(values, &mut server, &mut errors);
+
         let mut tls = |side: Side, needed_by: Option<&str>| {
-            let options = side.options(values, &data_dir, needed_by);
+            let options = side.options(values, &server.node.data_dir, needed_by);
             errors.or_nothing(options.map_err(SettingsError::Wrong))
         };
         let peer_tls = tls(Side::Peer, listen_peers.tls.first().map(|_| "listen-peer-urls"));
-        let for_etcd = ports.iter().find(|port| port.tls).map(flag_of);
-        let for_zookeeper = zookeeper_ports
-            .iter()
-            .find(|port| port.tls)
-            .map(|_| zookeeper::URLS);
-        let for_consul = consul_ports.iter().find(|port| port.tls).map(|_| consul::URLS);
-        let client_tls = tls(Side::Client, for_etcd.or(for_zookeeper).or(for_consul));
-        let (Some(Founders { id, members }), []) = (founders, &errors.0[..]) else {
+        let client_tls = tls(Side::Client, flag_with_client_tls(&server));
+        if !errors.0.is_empty() {
             return Err(errors);
-        };
-        assert!(members.contains_key(&id), "this member is one of the members");
+        }
+        assert!(
+            server.node.members.contains_key(&id),
+            "this member is one of the members"
+        );
         Ok(Settings {
-            name: values.get("name").to_owned(),
-            id,
-            cluster_id: ids::cluster_id(members.keys().copied()),
-            members,
-            joins: values.get("initial-cluster-state") == "existing",
-            token: values.get("initial-cluster-token").to_owned(),
-            data_dir,
+            server,
             listen_peers,
-            ports,
-            retentions,
-            zookeeper_ports,
-            zookeeper,
-            consul_ports,
-            dns_ports,
-            consul,
-            auto_compaction,
-            backup,
-            // As in etcd, a negative number means no limit. So does 0, which [`Values::run_as`] has replaced
-            // under etcd's name.
-            quota: values
-                .get("quota-backend-bytes")
-                .parse()
-                .ok()
-                .filter(|quota| *quota > 0),
-            json_gateway: values.is_true("enable-grpc-gateway"),
-            max_concurrent_streams,
-            keep_alive: keep_alive(values),
             peer_tls,
             client_tls,
-            advertise_clients,
-            auth,
-            cors: given_list(values, "cors"),
-            host_whitelist: given_list(values, "host-whitelist"),
-            heartbeat,
-            election,
-            priority: match values.get("election-priority") {
-                "low" => Priority::Low,
-                "high" => Priority::High,
-                _ => Priority::Normal,
-            },
-            lease_reads: values.is_true("lease-reads"),
-            lease_checkpoints: consistency::lease_checkpoints(values),
-            consistency,
-            repair,
-            strict_reconfig_check: values.is_true("strict-reconfig-check"),
-            max_learners,
-            max_txn_ops: usize::try_from(values.number("max-txn-ops")).unwrap_or(usize::MAX),
-            max_request_bytes,
-            slow_request: slow_request(values),
-            progress_interval: progress_interval(values),
-            extensive_metrics: values.get("metrics") == "extensive",
-            client_threads,
-            memory_limit,
-            finalize_after,
-            initial_witness,
-            witness_credentials,
         })
     }
 }
 
-fn data_dir(values: &Values) -> Result<PathBuf> {
+/// Reads the flags that do not depend on the members or the addresses. Errors are reported in this order.
+fn read_options(values: &Values, server: &mut ServerConfig, errors: &mut SettingsErrors) {
+    let (heartbeat, election) = errors.or_nothing(limits::timing(values));
+    server.node.heartbeat = heartbeat;
+    server.set_election_timeout(election);
+    server.member.max_learners = errors.or_nothing(limits::max_learners(values));
+    server.node.max_proposal = errors.or_nothing(limits::max_request_bytes(values));
+    server.max_concurrent_streams = errors.or_nothing(limits::max_concurrent_streams(values));
+    server.client_threads = errors.or_nothing(limits::client_threads(values));
+    server.member.memory_limit = errors.or_nothing(limits::memory_limit(values));
+    server.member.zookeeper_retention = errors.or_nothing(limits::retention(values, "zookeeper-retention"));
+    server.member.consul_retention = errors.or_nothing(limits::retention(values, "consul-retention"));
+    server.member.finalize_after = errors.or_nothing(limits::finalize_after(values));
+    server.member.initial_witness = errors.or_nothing(witness::initial(values));
+    server.witness_credentials = errors.or_nothing(witness::credentials(values));
+    server.member.auto_compaction = errors.or_nothing(limits::auto_compaction(values));
+    server.backup = errors.or_nothing(limits::backup(values));
+    server.member.auth = errors.or_nothing(auth::options(values));
+    server.member.repair = errors.or_nothing(consistency::repair(values));
+    server.member.consistency = errors.or_nothing(consistency::checks(values));
+
+    // Any value that the flag table accepts is valid for these.
+    server.node.priority = match values.get("election-priority") {
+        "low" => Priority::Low,
+        "high" => Priority::High,
+        _ => Priority::Normal,
+    };
+    server.node.leases = values.is_true("lease-reads");
+    server.member.quota = limits::quota(values);
+    server.member.lease_checkpoints = consistency::lease_checkpoints(values);
+    server.member.strict_reconfig_check = values.is_true("strict-reconfig-check");
+    server.member.max_txn_ops = usize::try_from(values.number("max-txn-ops")).unwrap_or(usize::MAX);
+    server.member.progress_interval = limits::progress_interval(values);
+    server.etcd.slow_request = limits::slow_request(values);
+    server.etcd.extensive_metrics = values.get("metrics") == "extensive";
+    server.json_gateway = values.is_true("enable-grpc-gateway");
+    server.console = values.is_true("enable-console");
+    server.cors = given_list(values, "cors");
+    server.host_whitelist = given_list(values, "host-whitelist");
+    (server.keep_alive_interval, server.keep_alive_timeout) = limits::keep_alive(values);
+}
+
+/// The first flag that asks for a client port with TLS.
+fn flag_with_client_tls(server: &ServerConfig) -> Option<&'static str> {
+    let for_etcd = server.ports.iter().find(|port| port.tls).map(flag_of);
+    let for_zookeeper = server.zookeeper_ports.iter().any(|port| port.tls);
+    let for_consul = server.consul_ports.iter().any(|port| port.tls);
+    for_etcd
+        .or(for_zookeeper.then_some(zookeeper::URLS))
+        .or(for_consul.then_some(consul::URLS))
+}
+
+fn check_data_dir(values: &Values) -> Result<()> {
     match values.get("data-dir") {
         "" => wrong("--data-dir must not be empty"),
-        dir => Ok(PathBuf::from(dir)),
+        _ => Ok(()),
     }
 }
 
@@ -319,7 +222,9 @@ fn given_list(values: &Values, flag: &str) -> Vec<String> {
 
 #[cfg(test)]
 mod tests {
-    use quorate_server::{Address, Serves};
+    use std::time::Duration;
+
+    use quorate_server::{Port, Serves};
 
     use super::*;
 
@@ -339,7 +244,10 @@ mod tests {
     fn no_flags_make_a_single_node() {
         let s = settings(&[]).unwrap();
         assert_eq!(
-            (s.name.as_str(), s.data_dir.to_str().unwrap()),
+            (
+                s.server.node.name.as_str(),
+                s.server.node.data_dir.to_str().unwrap()
+            ),
             ("default", "quorate.data")
         );
         let address = |text: &str| Address::Tcp(text.parse().unwrap());
@@ -348,15 +256,15 @@ mod tests {
             tls: false,
             serves: Serves::Everything,
         };
-        assert_eq!(s.ports, [port]);
+        assert_eq!(s.server.ports, [port]);
         assert_eq!(s.listen_peers.plain, [address("127.0.0.1:2380")]);
-        assert_eq!(s.members.len(), 1);
+        assert_eq!(s.server.node.members.len(), 1);
         assert_eq!(
-            format!("{:x} {:x}", s.id.get(), s.cluster_id),
+            format!("{:x} {:x}", s.server.node.id.get(), s.server.node.cluster),
             "8e9e05c52164694d cdf818194e3a8c32"
         );
         assert_eq!(
-            (s.heartbeat, s.election),
+            (s.server.node.heartbeat, s.server.node.election),
             (Duration::from_millis(100), Duration::from_secs(1))
         );
     }
@@ -384,8 +292,20 @@ mod tests {
         );
         assert!(refusal(&["--listen-client-urls=https://127.0.0.1:2379"]).contains("--cert-file"));
         assert!(refusal(&["--listen-peer-urls=http://example.org:1"]).contains("IP address"));
-        assert!(settings(&["--initial-cluster-state=existing"]).unwrap().joins);
-        assert!(settings(&["--metrics=extensive"]).unwrap().extensive_metrics);
+        assert!(
+            settings(&["--initial-cluster-state=existing"])
+                .unwrap()
+                .server
+                .node
+                .join
+        );
+        assert!(
+            settings(&["--metrics=extensive"])
+                .unwrap()
+                .server
+                .etcd
+                .extensive_metrics
+        );
         assert!(refusal(&["--max-learners=-1"]).contains("must not be negative"));
         assert!(refusal(&["--election-timeout=499"]).contains("at least 5 times"));
         assert!(refusal(&["--election-timeout=50001"]).contains("at most 50000"));

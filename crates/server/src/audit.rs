@@ -22,8 +22,8 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Linux does not interleave writes of up to this size with those of others to the same pipe.
 const PIPE_BUF: usize = 4096;
 
-/// Writes an audit log. Put its [`log`](AuditWriter::log) into [`ServerOptions`](crate::ServerOptions), and drop it
-/// after the server has ended.
+/// Writes an audit log. Put its [`log`](AuditWriter::log) into `audit_log` of
+/// [`ServerConfig::member`](crate::ServerConfig::member), and drop it after the server has ended.
 #[derive(Debug)]
 pub struct AuditWriter {
     log: Arc<AuditLog>,
@@ -55,7 +55,6 @@ impl AuditWriter {
     ///
     /// # Errors
     /// If the file cannot be opened.
-    #[doc(hidden)]
     pub fn check(path: Option<&Path>) -> io::Result<()> {
         Output::open(path).map(drop)
     }

@@ -32,11 +32,11 @@ use axum::response::{IntoResponse, Redirect, Response};
 use axum::routing::{MethodRouter, any, get};
 use bytes::Bytes;
 use quorate_backup::archive::Backup;
-use quorate_etcd::Frontend;
+use quorate_etcd::{API_VERSION, CLUSTER_VERSION, Frontend};
 use quorate_member::Replica;
 use tokio::runtime::Handle as Runtime;
 
-use crate::config::{API_VERSION, CLUSTER_VERSION, ServerConfig, ServerOptions, Serves};
+use crate::config::{ServerConfig, Serves};
 pub(crate) use connection::HttpHandler;
 use metrics::round_trips::RoundTrips;
 use probes::HealthChecks;
@@ -51,7 +51,6 @@ const METRICS: &str = "text/plain; version=0.0.4; charset=utf-8";
 #[derive(Clone)]
 pub(crate) struct Context {
     pub config: Arc<ServerConfig>,
-    pub options: Arc<ServerOptions>,
     pub replica: Arc<Replica>,
     pub etcd: Frontend,
     /// `None` without a port for ZooKeeper clients.

@@ -3,7 +3,7 @@
 //!
 //! | Modules | Job |
 //! | --- | --- |
-//! | [`config`], [`server`] | Configuration, startup and shutdown |
+//! | `config`, `server` | Configuration, startup and shutdown |
 //! | `supervised`, `waiting` | [Restarts](supervise) under a new ID, and health checks until then |
 //! | `migrating` | Health checks and metrics until a migration switches over |
 //! | `sockets`, `listener`, `tls` | Accept client connections and pass them to a protocol's handler |
@@ -12,11 +12,12 @@
 //! | [`root_password`] | Resets a lost root password through the data directory |
 //! | `zookeeper`, `dns` | The handlers for ZooKeeper's protocol and for DNS |
 //!
-//! [`backup`], [`ids`], [`machine`] and [`recover`] are re-exports from the other crates.
+//! Types of the other crates are re-exported only where a program needs them to fill in a [`ServerConfig`] or to
+//! implement [`Hooks`].
 
 mod audit;
 mod client_threads;
-pub mod config;
+mod config;
 mod dns;
 mod http;
 mod listener;
@@ -24,7 +25,7 @@ mod migrating;
 mod open_files;
 pub mod root_password;
 mod rotation;
-pub mod server;
+mod server;
 mod sockets;
 mod supervised;
 mod tls;
@@ -33,23 +34,21 @@ mod witness;
 mod zookeeper;
 
 pub use audit::AuditWriter;
-pub use config::{
-    API_VERSION, Address, CLUSTER_VERSION, Member, Port, ServerConfig, ServerOptions, Serves, peer_address,
-    peer_url,
-};
+pub use config::{Address, Port, ServerConfig, Serves};
 pub use http::consul::ConsulPort;
 pub use migrating::MigrationStatus;
 pub use open_files::raise_descriptor_limit;
-pub use quorate_backup as backup;
+pub use quorate_backup::archive::{BackupOptions, Place};
+pub use quorate_backup::encryption::Keys;
 pub use quorate_consul::Options as ConsulOptions;
+pub use quorate_etcd::API_VERSION;
+pub use quorate_member::audit::AuditLog;
 pub use quorate_member::{
-    AuthOptions, ConsistencyChecks, Jwt, JwtError, JwtOptions, KvMachine, MemoryLimit, Retention, ids,
-    machine, recover,
+    AuthOptions, ConsistencyChecks, Jwt, JwtOptions, KvMachine, Member, MemoryLimit, Retention,
 };
 pub use quorate_zookeeper::Options as ZooKeeperOptions;
-#[doc(hidden)]
 pub use rotation::was_rotated;
-pub use server::{EndError, ServeError, Server, serve, start, start_with};
+pub use server::{ServeError, Server, start};
 pub use sockets::{listen, listen_for_clients};
 pub use supervised::{Hooks, supervise};
 pub use waiting::Waiting;

@@ -40,7 +40,7 @@ impl Waiting {
         config: &ServerConfig,
         status: impl Fn() -> MigrationStatus + Send + Sync + 'static,
     ) -> Result<Waiting, ServeError> {
-        let mut ports = config.ports();
+        let mut ports = config.distinct_ports();
         ports.retain(|port| port.serves == Serves::Metrics);
         Waiting::listen(config, ports, &(Arc::new(Probes(Box::new(status))) as _))
     }

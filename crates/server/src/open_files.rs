@@ -2,7 +2,7 @@
 
 use tokio::sync::Semaphore;
 
-use crate::{MemoryLimit, ServerOptions};
+use crate::{MemoryLimit, ServerConfig};
 
 /// Open files that are not for clients: log, store, peers, and some to spare. A member that could not open
 /// the next segment of its log would have to end, and its clients would go on to the next one.
@@ -18,11 +18,14 @@ pub(crate) fn max_connections(limit: Option<u64>) -> usize {
 }
 
 /// How many of these connections may be those of service checks instead. Each also needs up to 64 KiB.
-pub(crate) fn max_probes(connections: usize, options: &ServerOptions) -> usize {
-    if options.consul.check_networks.is_empty() {
+pub(crate) fn max_probes(connections: usize, config: &ServerConfig) -> usize {
+    if config.consul.check_networks.is_empty() {
         return 0;
     }
-    let memory = options.memory_limit.unwrap_or_else(|| MemoryLimit::detect().0);
+    let memory = config
+        .member
+        .memory_limit
+        .unwrap_or_else(|| MemoryLimit::detect().0);
     (connections / 4).min(memory.bytes() >> 21).clamp(1, 4096)
 }
 

@@ -25,7 +25,6 @@ const COST: u32 = 10;
 
 /// Why the password was not reset.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ResetError {
     /// The password is empty or too long.
     #[error("the password must have 1 to {MAX_PASSWORD_BYTES} bytes")]

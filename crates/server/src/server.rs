@@ -8,7 +8,6 @@ use std::time::{Duration, SystemTime};
 
 use futures_util::future::BoxFuture;
 use quorate::{Executor, Fatal, Handle, StartError};
-use quorate_backup::NodeConfigSource;
 use quorate_backup::archive::Backup;
 use quorate_consul::NetworkProber;
 use quorate_etcd::Frontend;
@@ -20,7 +19,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use crate::client_threads::Runtimes;
-use crate::config::{Address, Port, ServerConfig, ServerOptions, Serves};
+use crate::config::{Address, Port, ServerConfig, Serves};
 use crate::dns::{self, DnsHandler};
 use crate::http::metrics::round_trips;
 use crate::http::{Context, HttpHandler, peer_port, recent};
@@ -49,17 +48,6 @@ pub enum ServeError {
     Node(#[from] StartError),
 }
 
-/// Why a server that was serving ended.
-#[derive(Debug, Error)]
-pub enum EndError {
-    /// It did not start.
-    #[error(transparent)]
-    Start(#[from] ServeError),
-    /// The node could not go on.
-    #[error(transparent)]
-    Fatal(#[from] Fatal),
-}
-
 /// A running server.
 #[derive(Debug)]
 pub struct Server {
@@ -81,45 +69,20 @@ pub struct Server {
     executor: Option<Executor>,
 }
 
-/// Starts a server and serves until `shutdown` completes or the node cannot go on. After `shutdown`,
-/// leadership is handed over and everything is written before this returns.
-///
-/// # Errors
-/// If the server does not start, or ends by itself.
-pub async fn serve(config: ServerConfig, shutdown: impl Future<Output = ()>) -> Result<(), EndError> {
-    let mut server = start(config).await?;
-    tokio::select! {
-        ended = server.ended() => Ok(ended?),
-        () = shutdown => Ok(server.shutdown().await?),
-    }
-}
-
 /// Starts a server on threads of its own, which end when it is dropped. It answers from the moment this
-/// returns; requests
-/// for data wait until this member has caught up with what it had shown before.
+/// returns; requests for data wait until this member has caught up with what it had shown before.
 ///
 /// # Errors
 /// If a client address is taken or the node does not start; nothing is left running then.
 pub async fn start(config: ServerConfig) -> Result<Server, ServeError> {
-    start_with(config, ServerOptions::default()).await
-}
-
-/// Like [`start`], with further settings.
-///
-/// # Errors
-/// As for [`start`].
-pub async fn start_with(config: ServerConfig, options: ServerOptions) -> Result<Server, ServeError> {
-    start_boxed(config, options).await
+    start_boxed(config).await
 }
 
 /// The body of an `async fn` is compiled in the crate that awaits it. Boxing it here compiles the server once, at
 /// this crate's optimization level, instead of in every program that starts one.
 #[inline(never)]
-fn start_boxed(
-    config: ServerConfig,
-    options: ServerOptions,
-) -> BoxFuture<'static, Result<Server, ServeError>> {
-    Box::pin(on_executor(assemble(config, options)))
+fn start_boxed(config: ServerConfig) -> BoxFuture<'static, Result<Server, ServeError>> {
+    Box::pin(on_executor(assemble(config)))
 }
 
 /// Starts the server on the executor of its node. Clients that are served there wake no other thread.
@@ -136,8 +99,8 @@ async fn on_executor(
     Ok(server)
 }
 
-async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, ServeError> {
-    let ports = config.ports();
+async fn assemble(config: ServerConfig) -> Result<Server, ServeError> {
+    let ports = config.distinct_ports();
     let tls = config.client_tls.clone().map(ClientTls::new);
     let no_threads = |source| StartError::Io {
         what: "start threads for clients".into(),
@@ -149,12 +112,12 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
     // This comes before anything is started: a port in use is found first, and leaves nothing running.
     let wanted = ports.iter().map(|port| (port.address.clone(), port.tls));
     let sockets = bind(wanted, &config, &clients_on)?;
-    let wanted = extra
+    let wanted = config
         .zookeeper_ports
         .iter()
         .map(|port| (Address::Tcp(port.address), port.tls));
     let zookeeper_sockets = bind(wanted, &config, &clients_on)?;
-    let wanted = extra
+    let wanted = config
         .consul_ports
         .iter()
         .map(|port| (Address::Tcp(port.address), port.tls));
@@ -167,7 +130,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
             .collect::<Vec<_>>()
     });
     let (mut dns_sockets, mut dns_addresses) = (Vec::new(), Vec::new());
-    for &address in &extra.dns_ports {
+    for &address in &config.dns_ports {
         let runtime = runtimes.add("quorate-dns").map_err(no_threads)?;
         let _entered = runtime.enter();
         let (tcp, udp, bound) = dns::bind(address).map_err(|source| ServeError::Listen {
@@ -178,31 +141,22 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         dns_addresses.push(bound);
     }
     let max_connections = max_connections(raise_descriptor_limit());
-    let max_probes = max_probes(max_connections, &extra);
+    let max_probes = max_probes(max_connections, &config);
 
     let backup = config.backup.clone().map(Backup::new);
-    let backup = backup.map(|backup| backup.with_bootstrap_cluster(config.cluster));
-    let mut node = config.node_config();
+    let backup = backup.map(|backup| backup.with_bootstrap_cluster(config.node.cluster));
+    let mut node = config.node.clone();
     node.peer_runtime = runtimes.for_peers();
-    let mut options = config.replica_options();
+    let mut options = config.member.clone();
     if options.client_urls.is_empty() {
         options.client_urls = client_urls(&ports, &sockets);
     }
-    (options.memory_limit, options.stall_timeout) = (extra.memory_limit, extra.stall_timeout);
-    options.finalize_after = extra.finalize_after;
-    options.zookeeper_retention = extra.zookeeper_retention;
-    options.consul_retention = extra.consul_retention;
-    options.lease_checkpoints = extra.lease_checkpoints;
-    options.repair = extra.repair;
-    options.audit_log = extra.audit_log.clone();
-    (options.shrink, options.disk) = (extra.shrink, extra.disk.clone());
-    options.initial_witness = extra.initial_witness.clone();
-    let (stores, started) = crate::witness::stores(&extra);
+    let (stores, started) = crate::witness::stores(&config);
     options.witness_store = Some(stores);
     if max_probes > 0 {
         let runtime = runtimes.add("quorate-checks").map_err(no_threads)?;
         options.prober = Some(Arc::new(NetworkProber::new(
-            extra.consul.check_networks.clone(),
+            config.consul.check_networks.clone(),
             max_probes,
             runtime,
         )));
@@ -215,18 +169,13 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
         running.spawn(backup.clone().run(replica.clone()));
     }
 
-    let etcd = quorate_etcd::Options {
-        slow_request: config.slow_request,
-        extensive_metrics: config.extensive_metrics,
-    };
-    let zookeeper = zookeeper::frontend(&replica, &extra, &zookeeper_addresses);
+    let zookeeper = zookeeper::frontend(&replica, &config, &zookeeper_addresses);
     if let Some(zookeeper) = &zookeeper {
         running.spawn(zookeeper.run());
     }
     let ctx = Arc::new(Context {
+        etcd: Frontend::new(replica.clone(), config.etcd),
         config: Arc::new(config),
-        options: Arc::new(extra),
-        etcd: Frontend::new(replica.clone(), etcd),
         zookeeper,
         replica,
         backup,
@@ -281,7 +230,7 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
             Arc::new(HttpHandler::new(ctx.clone(), port.serves))
         });
     }
-    for (port, (socket, _)) in ctx.options.zookeeper_ports.iter().zip(zookeeper_sockets) {
+    for (port, (socket, _)) in ctx.config.zookeeper_ports.iter().zip(zookeeper_sockets) {
         let listener =
             Listener::with_one_scheme(socket, tls.clone().filter(|_| port.tls), Protocol::ZooKeeper);
         accept(listener, &|ctx| {
@@ -290,12 +239,12 @@ async fn assemble(config: ServerConfig, extra: ServerOptions) -> Result<Server, 
             ))
         });
     }
-    for (port, (socket, _)) in ctx.options.consul_ports.iter().zip(consul_sockets) {
+    for (port, (socket, _)) in ctx.config.consul_ports.iter().zip(consul_sockets) {
         let listener = Listener::with_one_scheme(socket, tls.clone().filter(|_| port.tls), Protocol::Http);
         accept(listener, &|ctx| Arc::new(HttpHandler::for_consul(ctx.clone())));
     }
     for (tcp, udp, runtime) in dns_sockets {
-        let frontend = quorate_consul::Frontend::new(ctx.replica.clone(), ctx.options.consul.clone());
+        let frontend = quorate_consul::Frontend::new(ctx.replica.clone(), ctx.config.consul.clone());
         tasks.spawn_on(dns::serve_udp(udp, frontend.clone(), stopped.clone()), &runtime);
         let worker = Worker {
             runtime: runtime.clone(),
@@ -347,23 +296,22 @@ fn client_threads(runtimes: &Runtimes, ctx: &Arc<Context>) -> Vec<ClientThread> 
 }
 
 impl Server {
-    /// The bound ports, in the order of the configuration: [`ServerConfig::listen_clients`], then those of
-    /// [`ServerConfig::more_ports`].
+    /// The bound ports, in the order of [`ServerConfig::ports`].
     pub fn addresses(&self) -> &[SocketAddr] {
         &self.addresses
     }
 
-    /// The bound ports for ZooKeeper clients, in the order of [`ServerOptions::zookeeper_ports`].
+    /// The bound ports for ZooKeeper clients, in the order of [`ServerConfig::zookeeper_ports`].
     pub fn zookeeper_addresses(&self) -> &[SocketAddr] {
         &self.zookeeper_addresses
     }
 
-    /// The bound ports for Consul clients, in the order of [`ServerOptions::consul_ports`].
+    /// The bound ports for Consul clients, in the order of [`ServerConfig::consul_ports`].
     pub fn consul_addresses(&self) -> &[SocketAddr] {
         &self.consul_addresses
     }
 
-    /// The bound ports for DNS, in the order of [`ServerOptions::dns_ports`].
+    /// The bound ports for DNS, in the order of [`ServerConfig::dns_ports`].
     pub fn dns_addresses(&self) -> &[SocketAddr] {
         &self.dns_addresses
     }
@@ -451,7 +399,7 @@ mod tests {
     use quorate_base::NodeId;
 
     use super::*;
-    use crate::config::Member;
+    use crate::Member;
 
     #[tokio::test]
     async fn a_part_that_panics_ends_the_server() {
@@ -462,7 +410,7 @@ mod tests {
         };
         let members = BTreeMap::from([(NodeId(7), member)]);
         let mut config = ServerConfig::new(NodeId(7), 77, members, &dir);
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
         let mut server = start(config).await.unwrap();
         server.running.spawn(async { panic!("a bug of this test") });
         let ended = tokio::time::timeout(Duration::from_secs(120), server.ended()).await;

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use quorate::rejoin::{Exit, Rejoin, Service};
 use quorate::{Config, Fatal, Handle, Joined, StartError, TcpTransport, Transport};
-use quorate_backup::{NodeConfigSource, member_policy};
+use quorate_backup::member_policy;
 use quorate_member::KvMachine;
 
-use crate::{Member, ServeError, Server, ServerConfig, ServerOptions, Waiting, listen, peer_url, start_with};
+use crate::{ServeError, Server, ServerConfig, Waiting, listen, start};
 
 /// Most starts are admitted sooner, and then never open the client ports without a node behind them.
 const PROBES_AFTER: Duration = Duration::from_millis(500);
@@ -40,14 +40,13 @@ pub trait Hooks {
 impl Hooks for () {}
 
 /// Serves until `shutdown` completes or the member cannot come back, as `quorate serve` does. `config` describes an
-/// initial member, or with [`join`](ServerConfig::join) one that is added later. The ID in the data directory takes
+/// initial member, or with [`join`](Config::join) one that is added later. The ID in the data directory takes
 /// precedence.
 ///
 /// # Errors
 /// As [`Rejoin::supervise`].
 pub async fn supervise(
     config: ServerConfig,
-    options: ServerOptions,
     policy: Rejoin,
     hooks: impl Hooks,
     shutdown: impl Future<Output = ()>,
@@ -56,7 +55,6 @@ pub async fn supervise(
         .supervise(
             Supervised {
                 config,
-                options,
                 hooks,
                 server: None,
             },
@@ -67,7 +65,6 @@ pub async fn supervise(
 
 struct Supervised<H> {
     config: ServerConfig,
-    options: ServerOptions,
     hooks: H,
     server: Option<Server>,
 }
@@ -86,19 +83,19 @@ impl<H: Hooks> Service for Supervised<H> {
     type Machine = KvMachine;
 
     fn config(&mut self) -> Result<Config, StartError> {
-        Ok(self.config.node_config())
+        Ok(self.config.node.clone())
     }
 
     async fn transport(&mut self, listens: bool) -> Result<Arc<dyn Transport>, StartError> {
-        if let Some(transport) = &self.config.transport {
+        if let Some(transport) = &self.config.node.transport {
             return Ok(transport.clone());
         }
         let failed = |what: String| move |source| StartError::Io { what, source };
-        let addresses = self.config.listen_peers.iter().filter(|_| listens);
+        let addresses = self.config.node.listen_peers.iter().filter(|_| listens);
         let listeners = addresses.map(|at| listen(*at).map_err(failed(format!("listen for peers on {at}"))));
         let transport = TcpTransport::new(
             listeners.collect::<Result<_, _>>()?,
-            (self.config.election * 3).max(Duration::from_secs(3)),
+            (self.config.node.election * 3).max(Duration::from_secs(3)),
         );
         Ok(Arc::new(transport.map_err(failed("listen for peers".into()))?))
     }
@@ -123,25 +120,14 @@ impl<H: Hooks> Service for Supervised<H> {
 
     async fn start(&mut self, joined: Option<Joined>) -> Result<Handle<KvMachine>, StartError> {
         let mut config = self.config.clone();
+        let node = &mut config.node;
         // With a token, the directory decides which member this is.
-        config.token.get_or_insert(format!("{:x}", config.cluster));
-        config.join = joined.is_some();
+        node.token.get_or_insert(format!("{:x}", node.cluster));
+        node.join = joined.is_some();
         if let Some(joined) = joined {
-            let members = joined.members.into_iter().map(|(id, member)| {
-                let peer_urls = member.addresses.iter().map(|at| peer_url(at)).collect();
-                (
-                    id,
-                    Member {
-                        name: member.name,
-                        peer_urls,
-                    },
-                )
-            });
-            (config.id, config.cluster, config.members) = (joined.id, joined.cluster, members.collect());
+            (node.id, node.cluster, node.members) = (joined.id, joined.cluster, joined.members);
         }
-        let server = start_with(config, self.options.clone())
-            .await
-            .map_err(start_error)?;
+        let server = start(config).await.map_err(start_error)?;
         Ok(self.server.insert(server).node().clone())
     }
 

@@ -43,7 +43,7 @@ impl Waiting {
     /// # Errors
     /// If an address is taken.
     pub fn start(config: &ServerConfig) -> Result<Waiting, ServeError> {
-        Waiting::listen(config, config.ports(), &(Arc::new(Probes) as _))
+        Waiting::listen(config, config.distinct_ports(), &(Arc::new(Probes) as _))
     }
 
     pub(crate) fn listen(

@@ -11,15 +11,16 @@ use quorate_kv::RangeRequest;
 use quorate_member::Replica;
 use tokio::sync::watch;
 
-use crate::ServerOptions;
+use crate::ServerConfig;
 
 /// The replica needs the stores to start, so it is sent to them afterwards.
-pub(crate) fn stores(options: &ServerOptions) -> (Arc<Stores>, watch::Sender<Weak<Replica>>) {
-    let mut credentials = options.witness_credentials.clone();
+pub(crate) fn stores(config: &ServerConfig) -> (Arc<Stores>, watch::Sender<Weak<Replica>>) {
+    let mut credentials = config.witness_credentials.clone();
     // The initial witness is part of this member's own settings, so it may get the login too.
     if credentials.login.is_some()
         && credentials.servers.is_empty()
-        && let Some(Ok(Location::Key { endpoint, .. })) = options.initial_witness.as_deref().map(str::parse)
+        && let Some(Ok(Location::Key { endpoint, .. })) =
+            config.member.initial_witness.as_deref().map(str::parse)
     {
         credentials.servers.push(endpoint);
     }

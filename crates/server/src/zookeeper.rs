@@ -9,7 +9,7 @@ use futures_util::future::BoxFuture;
 use quorate_member::Replica;
 use quorate_zookeeper::{Frontend, Member, Peer};
 
-use crate::ServerOptions;
+use crate::ServerConfig;
 use crate::listener::{Connection, ConnectionHandler};
 pub(crate) use subject::subject;
 
@@ -20,7 +20,7 @@ pub struct ZooKeeperPort {
     /// The address to bind.
     pub address: SocketAddr,
     /// Whether clients must use TLS, with the certificates of
-    /// [`ServerConfig::client_tls`](crate::ServerConfig::client_tls). Otherwise they must not.
+    /// [`ServerConfig::client_tls`]. Otherwise they must not.
     pub tls: bool,
 }
 
@@ -34,11 +34,11 @@ impl ZooKeeperPort {
 /// The front end, if there is a port for it. `bound` has the address of each port.
 pub(crate) fn frontend(
     replica: &Arc<Replica>,
-    options: &ServerOptions,
+    config: &ServerConfig,
     bound: &[SocketAddr],
 ) -> Option<Frontend> {
     let first = |tls| {
-        let mut ports = options.zookeeper_ports.iter().zip(bound);
+        let mut ports = config.zookeeper_ports.iter().zip(bound);
         ports
             .find(|(port, _)| port.tls == tls)
             .map(|(_, address)| address.port())
@@ -48,7 +48,7 @@ pub(crate) fn frontend(
         tls_port: first(true),
         status: replica.node().subscribe(),
     };
-    (!bound.is_empty()).then(|| Frontend::new(replica.clone(), options.zookeeper.clone(), member()))
+    (!bound.is_empty()).then(|| Frontend::new(replica.clone(), config.zookeeper.clone(), member()))
 }
 
 /// The handler for a port that speaks ZooKeeper's protocol.

@@ -25,21 +25,16 @@ impl Probes {
         config: &ServerConfig,
         status: impl Fn() -> MigrationStatus + Send + Sync + 'static,
     ) -> Result<Probes, Failure> {
-        let ports = config
-            .more_ports
-            .iter()
-            .filter(|port| port.serves == Serves::Metrics);
+        let ports = config.ports.iter().filter(|port| port.serves == Serves::Metrics);
         // An address may be listed both with and without TLS.
         let addresses: BTreeSet<_> = ports.filter_map(|port| port.address.port()).collect();
         let listen = |address| {
             let listener = listen_for_clients(address).map(Arc::new);
             listener.map_err(|error| Failure::refused(format!("cannot listen on {address}: {error}")))
         };
-        let config = ServerConfig {
-            listeners: addresses.into_iter().map(listen).collect::<Result<_, _>>()?,
-            client_tls: client_tls(flags)?,
-            ..config.clone()
-        };
+        let mut config = config.clone();
+        config.listeners = addresses.into_iter().map(listen).collect::<Result<_, _>>()?;
+        config.client_tls = client_tls(flags)?;
         let server = Waiting::for_switchover(&config, status);
         Ok(Probes {
             server: server.map_err(|error| Failure::refused(error.to_string()))?,

@@ -9,15 +9,14 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{JoinError, Joined, Transport};
-use quorate_server::backup::archive::{Archive, Place, redact, timelines_of_cluster};
-use quorate_server::peer_address;
+use quorate::{Config, JoinError, Joined, Transport};
+use quorate_backup::archive::{Archive, Place, redact, timelines_of_cluster};
 use tokio::task::JoinSet;
 
 use crate::client::Failure;
 use crate::flags::Values;
 use crate::output::shell_word;
-use crate::settings::{self, Settings};
+use crate::settings::Settings;
 
 /// A member must not wait forever for a backup location that hangs.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -57,13 +56,13 @@ pub(super) async fn check(
     values: &Values,
     transport: Option<Arc<dyn Transport>>,
 ) -> Result<(), Failure> {
-    let Some(backup) = &settings.backup else {
+    let Some(backup) = &settings.server.backup else {
         return Ok(());
     };
-    let url = values.get("backup-to");
-    let (data_dir, is_strict) = (settings.data_dir.clone(), values.is_set("refuse-empty-start"));
+    let (node, url) = (&settings.server.node, values.get("backup-to"));
+    let (data_dir, is_strict) = (node.data_dir.clone(), values.is_set("refuse-empty-start"));
     let is_new = move |path: &Path| is_new(path, &data_dir, is_strict);
-    let refusal = match timelines(&backup.place, settings.cluster_id, is_new).await {
+    let refusal = match timelines(&backup.place, node.cluster, is_new).await {
         Ok(timelines) if timelines.is_empty() => return Ok(()),
         Ok(timelines) => Refusal::Saved {
             dir: values.get("data-dir").to_owned(),
@@ -74,27 +73,22 @@ pub(super) async fn check(
     };
     // If the cluster is running, this is a late initial member, or one whose peers will reject it for having
     // lost its data. They are asked after the backup, which they may have begun a moment ago.
-    if is_majority_running(settings, transport).await {
+    if is_majority_running(node, transport).await {
         return Ok(());
     }
     Err(Failure::refused(refusal.to_string()))
 }
 
 /// Fewer members prove nothing: they may be empty too, and wait for this one to bootstrap the cluster.
-async fn is_majority_running(settings: &Settings, transport: Option<Arc<dyn Transport>>) -> bool {
+async fn is_majority_running(node: &Config, transport: Option<Arc<dyn Transport>>) -> bool {
     let mut asking = JoinSet::new();
-    for (_, member) in settings.members.iter().filter(|(id, _)| **id != settings.id) {
-        let (other, own, transport) = (peer_addresses(member), own_addresses(settings), transport.clone());
+    for (_, member) in node.members.iter().filter(|(id, _)| **id != node.id) {
+        let (other, own, transport) = (member.addresses.clone(), own_addresses(node), transport.clone());
         asking.spawn(async move { ask_members(&other, &own, transport).await });
     }
     let answers = asking.join_all().await;
-    let lists_this_member = |answer: &&_| **answer == Err(JoinError::Votes(settings.id));
-    answers.iter().filter(lists_this_member).count() > settings.members.len() / 2
-}
-
-fn peer_addresses(member: &settings::Member) -> Vec<String> {
-    let urls = member.peer_urls.iter();
-    urls.map(|url| peer_address(&url.to_string())).collect()
+    let lists_this_member = |answer: &&_| **answer == Err(JoinError::Votes(node.id));
+    answers.iter().filter(lists_this_member).count() > node.members.len() / 2
 }
 
 /// Asks some members for this member's id and the cluster's members.
@@ -109,9 +103,9 @@ async fn ask_members(
     }
 }
 
-fn own_addresses(settings: &Settings) -> Vec<String> {
-    let own = settings.members.get(&settings.id);
-    own.map(peer_addresses).unwrap_or_default()
+fn own_addresses(node: &Config) -> Vec<String> {
+    let own = node.members.get(&node.id);
+    own.map(|member| member.addresses.clone()).unwrap_or_default()
 }
 
 async fn timelines(

@@ -61,7 +61,7 @@ pub(super) fn transport(
 }
 
 fn dead_after(settings: &Settings) -> Duration {
-    (settings.election * 3).max(Duration::from_secs(3))
+    (settings.server.node.election * 3).max(Duration::from_secs(3))
 }
 
 fn cannot_listen(error: std::io::Error) -> Failure {

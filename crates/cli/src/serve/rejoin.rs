@@ -1,7 +1,7 @@
 //! `--auto-rejoin` and `--recover-from`: the supervisor's policy, and the commands that its advice names.
 
 use quorate::rejoin::{Rejoin, Wording};
-use quorate_server::peer_url;
+use quorate_member::peer_url;
 
 use crate::client::Failure;
 use crate::flags::Values;

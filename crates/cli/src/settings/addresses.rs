@@ -183,10 +183,18 @@ mod tests {
             "--initial-cluster=default=http://[10.0.0.1]:4,",
         ]);
         let s = s.expect("valid");
-        let shown: Vec<String> = s.ports.iter().map(|port| port.address.to_string()).collect();
+        let shown: Vec<String> = s
+            .server
+            .ports
+            .iter()
+            .map(|port| port.address.to_string())
+            .collect();
         assert_eq!(shown, ["127.0.0.1:1", "10.0.0.1:2", "[::1]:3"]);
-        assert_eq!((s.advertise_clients, s.members.len()), (vec![], 1));
-        assert_eq!(texts(&s.members[&s.id].peer_urls), ["http://10.0.0.1:4"]);
+        assert_eq!(
+            (s.server.member.client_urls, s.server.node.members.len()),
+            (vec![], 1)
+        );
+        assert_eq!(s.server.node.members[&s.server.node.id].addresses, ["10.0.0.1:4"]);
         assert!(refusal(&["--listen-client-urls=http://[10.0.0]:1"]).contains("http://host:port"));
     }
 
@@ -224,7 +232,7 @@ mod tests {
             "--listen-client-http-urls=http://127.0.0.1:2",
             "--listen-metrics-urls=http://127.0.0.1:3",
         ]);
-        let ports = s.unwrap().ports.into_iter();
+        let ports = s.unwrap().server.ports.into_iter();
         let shown: Vec<_> = ports
             .map(|port| (port.address.to_string(), port.serves))
             .collect();

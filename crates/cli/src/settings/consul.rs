@@ -86,7 +86,7 @@ mod tests {
 
     #[test]
     fn the_port_is_off_until_a_flag_variable_or_file_names_it() {
-        assert_eq!(settings(&[]).unwrap().consul_ports, []);
+        assert_eq!(settings(&[]).unwrap().server.consul_ports, []);
         let urls = "http://localhost:1, HTTP://[::1]:2/";
         let dir = TempDir::new();
         let file = dir.0.join("etcd.yaml");
@@ -99,7 +99,10 @@ mod tests {
         ] {
             let expected =
                 ["127.0.0.1:1", "[::1]:2"].map(|address| ConsulPort::new(address.parse().unwrap(), false));
-            assert_eq!(Settings::new(&values, false).unwrap().consul_ports, expected);
+            assert_eq!(
+                Settings::new(&values, false).unwrap().server.consul_ports,
+                expected
+            );
         }
     }
 
@@ -152,7 +155,10 @@ mod tests {
         for (flags, expected) in cases {
             let set = settings(flags).unwrap();
             assert_eq!(
-                (set.consul.dns_anonymous, set.zookeeper.credentials.are_required),
+                (
+                    set.server.consul.dns_anonymous,
+                    set.server.zookeeper.credentials.are_required
+                ),
                 expected
             );
         }
@@ -160,7 +166,7 @@ mod tests {
 
     #[test]
     fn the_domain_is_a_valid_name() {
-        let domain = |flags| settings(flags).unwrap().consul.domain;
+        let domain = |flags| settings(flags).unwrap().server.consul.domain;
         assert_eq!(
             domain(&["--consul-domain=Consul."]),
             ConsulOptions::default().domain
@@ -172,7 +178,7 @@ mod tests {
 
     #[test]
     fn the_datacenter_is_a_plain_lower_case_name() {
-        let datacenter = |flags| settings(flags).unwrap().consul.datacenter;
+        let datacenter = |flags| settings(flags).unwrap().server.consul.datacenter;
         assert_eq!(datacenter(&[]), ConsulOptions::default().datacenter);
         assert_eq!(datacenter(&["--consul-datacenter=EU_west-1"]), "eu_west-1");
         for wrong in ["", "eu west", "eu\"", &"x".repeat(65)] {

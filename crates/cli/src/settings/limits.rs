@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_server::backup::archive::{BackupOptions, Place};
-use quorate_server::backup::encryption::Keys;
-use quorate_server::{MemoryLimit, Retention};
+use quorate_server::{BackupOptions, Keys, MemoryLimit, Place, Retention};
 
 use super::{Result, wrong};
 use crate::flags::Values;
@@ -32,6 +30,12 @@ pub(super) fn auto_compaction(values: &Values) -> Result<Option<Retention>> {
              30m; found {given:?}"
         )),
     }
+}
+
+/// As in etcd, a negative number means no limit. So does 0, which [`Values::run_as`] has replaced under etcd's name.
+pub(super) fn quota(values: &Values) -> Option<u64> {
+    let quota = values.get("quota-backend-bytes").parse().ok();
+    quota.filter(|quota| *quota > 0)
 }
 
 pub(super) fn backup(values: &Values) -> Result<Option<BackupOptions>> {
@@ -234,7 +238,7 @@ mod tests {
     fn the_memory_limit_is_a_size() {
         let limit = |given: &str| {
             let settings = settings(&[&format!("--memory-limit={given}")]).map_err(|error| error.to_string());
-            settings.map(|settings| settings.memory_limit.map(MemoryLimit::bytes))
+            settings.map(|settings| settings.server.member.memory_limit.map(MemoryLimit::bytes))
         };
         assert_eq!(limit(""), Ok(None));
         for given in ["512MiB", "512Mi", "512 mib", "536870912", "524288KiB"] {
@@ -271,16 +275,27 @@ mod tests {
         for (mode, wrong) in [("revision", "30m"), ("periodic", "-1"), ("periodic", "")] {
             kept(mode, wrong).expect_err(wrong);
         }
-        assert_eq!(settings(&["--quota-backend-bytes=-1"]).unwrap().quota, None);
         assert_eq!(
-            settings(&["--quota-backend-bytes=8589934592"]).unwrap().quota,
+            settings(&["--quota-backend-bytes=-1"])
+                .unwrap()
+                .server
+                .member
+                .quota,
+            None
+        );
+        assert_eq!(
+            settings(&["--quota-backend-bytes=8589934592"])
+                .unwrap()
+                .server
+                .member
+                .quota,
             Some(8 << 30)
         );
     }
 
     #[test]
     fn the_copy_rate_is_a_size_of_at_least_a_mebibyte() {
-        let rate = |args| settings(args).unwrap().repair.copy_rate;
+        let rate = |args| settings(args).unwrap().server.member.repair.copy_rate;
         assert_eq!(rate(&[]), quorate_member::RepairOptions::default().copy_rate);
         assert_eq!(rate(&["--store-copy-rate=1GB"]), 1_000_000_000);
         for wrong in ["0", "256", "fast", "-1"] {

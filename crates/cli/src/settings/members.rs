@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
 use quorate_base::NodeId;
-use quorate_server::ids;
+use quorate_member::{Member, ids};
 
 use super::addresses::{advertised, texts, urls, without_brackets};
 use super::{Result, SettingsError, wrong};
@@ -12,20 +12,11 @@ use crate::discovery::{self, Resolver};
 use crate::flags::Values;
 use crate::urls::Url;
 
-/// One member as `--initial-cluster` describes it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Member {
-    /// Its `--name`.
-    pub name: String,
-    /// The URLs at which its peers reach it.
-    pub peer_urls: Vec<Url>,
-}
-
 /// The members' peer URLs, by name.
 type ByName = BTreeMap<String, Vec<Url>>;
 
 /// The members as the flags name them, and which of them this one is.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Founders {
     /// This member's id.
     pub id: NodeId,
@@ -99,8 +90,8 @@ pub(super) fn returning(values: &Values, listen: &[Url]) -> Result<Founders> {
     let id = ids::member_id(&texts(&own), token);
     let mut members = with_ids(cluster, token);
     // In the flag another member may still be where this one is now.
-    let name = name.to_owned();
-    members.insert(id, Member { name, peer_urls: own });
+    let (name, peer_urls) = (name.to_owned(), texts(&own));
+    members.insert(id, Member { name, peer_urls });
     Ok(Founders { id, members })
 }
 
@@ -216,8 +207,9 @@ fn parse_cluster(text: &str) -> std::result::Result<ByName, String> {
 }
 
 fn with_ids(cluster: ByName, token: &str) -> BTreeMap<NodeId, Member> {
-    let members = cluster.into_iter().map(|(name, peer_urls)| {
-        let id = ids::member_id(&texts(&peer_urls), token);
+    let members = cluster.into_iter().map(|(name, urls)| {
+        let peer_urls = texts(&urls);
+        let id = ids::member_id(&peer_urls, token);
         (id, Member { name, peer_urls })
     });
     members.collect()
@@ -241,7 +233,7 @@ mod tests {
     #[test]
     fn three_members_agree_on_all_ids() {
         let cluster = "--initial-cluster=n1=http://127.0.0.1:1,n2=http://127.0.0.1:2,n3=http://127.0.0.1:3";
-        let all: Vec<Settings> = [("n1", "1"), ("n2", "2"), ("n3", "3")]
+        let all: Vec<quorate::Config> = [("n1", "1"), ("n2", "2"), ("n3", "3")]
             .iter()
             .map(|(name, port)| {
                 settings(&[
@@ -251,11 +243,13 @@ mod tests {
                     &format!("--listen-peer-urls=http://0.0.0.0:{port}"),
                 ])
                 .unwrap()
+                .server
+                .node
             })
             .collect();
         assert!(
             all.iter()
-                .all(|s| s.members == all[0].members && s.cluster_id == all[0].cluster_id)
+                .all(|s| s.members == all[0].members && s.cluster == all[0].cluster)
         );
         assert_eq!(
             all.iter()
@@ -342,7 +336,10 @@ mod tests {
             "--listen-peer-urls=http://0.0.0.0:4",
         ];
         assert!(refusal(&stale).contains("but not this member"));
-        assert_eq!(Settings::new(&values(&stale), true).unwrap().name, "n4");
+        assert_eq!(
+            Settings::new(&values(&stale), true).unwrap().server.node.name,
+            "n4"
+        );
         let moved = [
             "--name=n1",
             "--initial-cluster=n1=http://127.0.0.1:1",
@@ -362,8 +359,9 @@ mod tests {
         let cluster = "--initial-cluster=n1=http://10.0.0.1:1,n2=http://10.0.0.2:1,n3=http://n3:1";
         let flags = [&["--name=n1", cluster][..], flags].concat();
         let settings = Settings::new(&values(&flags), true);
-        let settings = settings.expect("valid flags");
-        texts(&settings.members[&settings.id].peer_urls).join(",")
+        let node = settings.expect("valid flags").server.node;
+        let addresses = node.members[&node.id].addresses.iter();
+        Vec::from_iter(addresses.map(|at| quorate_member::peer_url(at))).join(",")
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use quorate_backup::witness::{Credentials, Location};
 use quorate_client::{Dialer, Login};
-use quorate_server::backup::witness::{Credentials, Location};
 
 use super::{Result, wrong};
 use crate::flags::Values;

@@ -142,7 +142,7 @@ mod tests {
 
     #[test]
     fn the_port_is_off_until_a_flag_variable_or_file_names_it() {
-        assert_eq!(settings(&[]).unwrap().zookeeper_ports, []);
+        assert_eq!(settings(&[]).unwrap().server.zookeeper_ports, []);
         let urls = "tcp://localhost:1, TCP://[::1]:2/";
         let dir = TempDir::new();
         let file = dir.0.join("etcd.yaml");
@@ -155,7 +155,10 @@ mod tests {
         ] {
             let expected =
                 ["127.0.0.1:1", "[::1]:2"].map(|address| ZooKeeperPort::new(address.parse().unwrap(), false));
-            assert_eq!(Settings::new(&values, false).unwrap().zookeeper_ports, expected);
+            assert_eq!(
+                Settings::new(&values, false).unwrap().server.zookeeper_ports,
+                expected
+            );
         }
     }
 
@@ -189,8 +192,8 @@ mod tests {
     #[test]
     fn the_longest_timeout_has_bounds() {
         let set = settings(&["--zookeeper-max-session-timeout=2m"]).unwrap();
-        assert_eq!(set.zookeeper.max_session_timeout, Duration::from_secs(120));
-        let default = settings(&[]).unwrap().zookeeper.max_session_timeout;
+        assert_eq!(set.server.zookeeper.max_session_timeout, Duration::from_secs(120));
+        let default = settings(&[]).unwrap().server.zookeeper.max_session_timeout;
         assert_eq!(default, ZooKeeperOptions::default().max_session_timeout);
         for wrong in ["3999ms", "577h"] {
             assert!(refusal(&[&format!("--{MAX_TIMEOUT}={wrong}")]).ends_with("between 4s and 576h"));
@@ -222,7 +225,7 @@ mod tests {
         .unwrap();
         let digest = "super:D/InIHSb7yEEbrWz8b9l71RjZJU=";
         let set = settings(&[&jaas, &format!("--{SUPER_DIGEST}={digest}")]).unwrap();
-        let credentials = &set.zookeeper.credentials;
+        let credentials = &set.server.zookeeper.credentials;
         assert_eq!(
             (credentials.super_digest.as_deref(), &*credentials.sasl_users["a"]),
             (Some(digest), "hunter2")

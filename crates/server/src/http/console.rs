@@ -24,7 +24,7 @@ impl Context {
 
 pub(super) fn routes(ctx: &Arc<Context>) -> Router {
     let mut router = Router::new().route(&format!("{HTTP_PREFIX}{{*call}}"), any(call));
-    if ctx.options.console {
+    if ctx.config.console {
         router = router
             .route("/", any(home))
             .route("/ui", get(async || Redirect::temporary("ui/")))

@@ -54,7 +54,7 @@ pub(super) struct Consul {
 
 impl Consul {
     pub fn new(ctx: Arc<Context>) -> Consul {
-        let frontend = Frontend::new(ctx.replica.clone(), ctx.options.consul.clone());
+        let frontend = Frontend::new(ctx.replica.clone(), ctx.config.consul.clone());
         Consul { ctx, frontend }
     }
 
@@ -128,7 +128,7 @@ impl ResponseCounts {
 
 /// Adds the series about Consul clients, if this member serves them or runs their checks.
 pub(super) fn render_metrics(ctx: &Context, page: &mut MetricsText) {
-    if ctx.options.consul_ports.is_empty() && ctx.options.consul.check_networks.is_empty() {
+    if ctx.config.consul_ports.is_empty() && ctx.config.consul.check_networks.is_empty() {
         return;
     }
     ctx.replica.consul().render_check_metrics(page);

@@ -35,11 +35,11 @@ impl Environment for Context {
     }
 
     fn heartbeat(&self) -> Duration {
-        self.config.heartbeat
+        self.config.node.heartbeat
     }
 
     fn election_timeout(&self) -> Duration {
-        self.config.election
+        self.config.node.election
     }
 
     fn round_trips(&self) -> BTreeMap<NodeId, Duration> {
@@ -65,58 +65,51 @@ impl Environment for Context {
 
     fn settings(&self) -> Vec<(&'static str, String)> {
         let config = &self.config;
-        let retention = match config.auto_compaction {
+        let (node, member) = (&config.node, &config.member);
+        let retention = match member.auto_compaction {
             None => "0".to_owned(),
             Some(Retention::Time(time)) => duration(time),
             Some(Retention::Revisions(revisions)) => format!("{revisions} revisions"),
         };
-        let tokens = if config.auth.jwt.is_some() {
+        let tokens = if member.auth.jwt.is_some() {
             "jwt"
         } else {
             "simple"
         };
         let location = self.backup.as_ref().map(Backup::location);
-        let corrupt_check = config.consistency.every.unwrap_or_default();
+        let corrupt_check = member.consistency.every.unwrap_or_default();
         let mut settings = vec![
             ("auth-token", tokens.to_owned()),
-            ("auth-token-ttl", config.auth.token_ttl.as_secs().to_string()),
+            ("auth-token-ttl", member.auth.token_ttl.as_secs().to_string()),
             ("auto-compaction-retention", retention),
             ("backup-to", location.unwrap_or_default()),
             ("corrupt-check-time", duration(corrupt_check)),
-            ("election-timeout", config.election.as_millis().to_string()),
+            ("election-timeout", node.election.as_millis().to_string()),
             (
                 "finalize-upgrade-after",
-                self.options
-                    .finalize_after
-                    .map_or_else(|| "never".to_owned(), duration),
+                member.finalize_after.map_or_else(|| "never".to_owned(), duration),
             ),
-            ("heartbeat-interval", config.heartbeat.as_millis().to_string()),
-            ("lease-reads", config.lease_reads.to_string()),
-            ("max-learners", config.max_learners.to_string()),
-            ("max-request-bytes", config.max_request_bytes.to_string()),
-            ("max-txn-ops", config.max_txn_ops.to_string()),
-            ("quota-backend-bytes", config.quota.unwrap_or(0).to_string()),
-            ("strict-reconfig-check", config.strict_reconfig_check.to_string()),
-            ("zookeeper-retention", duration(self.options.zookeeper_retention)),
-            ("consul-retention", duration(self.options.consul_retention)),
-            (
-                "consul-check-networks",
-                self.options.consul.check_networks.to_string(),
-            ),
+            ("heartbeat-interval", node.heartbeat.as_millis().to_string()),
+            ("lease-reads", node.leases.to_string()),
+            ("max-learners", member.max_learners.to_string()),
+            ("max-request-bytes", node.max_proposal.to_string()),
+            ("max-txn-ops", member.max_txn_ops.to_string()),
+            ("quota-backend-bytes", member.quota.unwrap_or(0).to_string()),
+            ("strict-reconfig-check", member.strict_reconfig_check.to_string()),
+            ("zookeeper-retention", duration(member.zookeeper_retention)),
+            ("consul-retention", duration(member.consul_retention)),
+            ("consul-check-networks", config.consul.check_networks.to_string()),
         ];
-        if !self.options.zookeeper_ports.is_empty() {
+        if !config.zookeeper_ports.is_empty() {
             settings.push((
                 "zookeeper-require-auth",
-                self.options.zookeeper.credentials.are_required.to_string(),
+                config.zookeeper.credentials.are_required.to_string(),
             ));
         }
-        if !self.options.dns_ports.is_empty() {
-            settings.push((
-                "consul-dns-anonymous",
-                self.options.consul.dns_anonymous.to_string(),
-            ));
+        if !config.dns_ports.is_empty() {
+            settings.push(("consul-dns-anonymous", config.consul.dns_anonymous.to_string()));
         }
-        let audit_log = self.options.audit_log.as_ref();
+        let audit_log = member.audit_log.as_ref();
         settings.extend(audit_log.map(|log| ("audit-log-reads", log.includes_reads().to_string())));
         if let Some(backup) = &config.backup {
             settings.extend([
@@ -125,14 +118,14 @@ impl Environment for Context {
                 ("backup-unencrypted", backup.place.is_encryption_off().to_string()),
             ]);
         }
-        if !self.options.consul_ports.is_empty() {
-            settings.push(("consul-datacenter", self.options.consul.datacenter.clone()));
+        if !config.consul_ports.is_empty() {
+            settings.push(("consul-datacenter", config.consul.datacenter.clone()));
         }
         settings
     }
 
     fn cluster_token(&self) -> Option<&str> {
-        self.config.token.as_deref()
+        self.config.node.token.as_deref()
     }
 
     fn recent_counts(&self) -> Option<Counts> {
@@ -146,7 +139,7 @@ impl Environment for Context {
         files.limit = limit.unwrap_or(u64::MAX);
         files.connections = self.connections() as u64;
         let all = max_connections(limit);
-        files.max_connections = (all - max_probes(all, &self.options)) as u64;
+        files.max_connections = (all - max_probes(all, &self.config)) as u64;
         Some(files)
     }
 }

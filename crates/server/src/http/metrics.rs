@@ -10,9 +10,9 @@ use std::time::SystemTime;
 
 use quorate::MetricsText;
 use quorate::tls::Tls;
+use quorate_etcd::{API_VERSION, CLUSTER_VERSION};
 
 use super::Context;
-use crate::config::{API_VERSION, CLUSTER_VERSION};
 
 /// Lets one scrape proceed between two polls of the sockets. A page takes about a millisecond.
 async fn take_turn(ctx: &Context) {
@@ -51,7 +51,7 @@ pub(super) async fn render(ctx: &Context) -> String {
     page.counter(
         "quorate_log_dropped_lines_total",
         "Lines that the server's log has dropped because its output was too slow or full.",
-        ctx.options
+        ctx.config
             .dropped_log_lines
             .load(std::sync::atomic::Ordering::Relaxed),
     );

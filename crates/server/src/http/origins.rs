@@ -181,7 +181,7 @@ fn host_name(at: &str) -> String {
 /// address of this server, but no address and no name that is advertised here.
 fn is_known(config: &ServerConfig, host: &str) -> bool {
     let name = host_name(host);
-    let mut known = config.host_whitelist.iter().chain(&config.advertise_clients);
+    let mut known = config.host_whitelist.iter().chain(&config.member.client_urls);
     name == "localhost"
         || name.parse::<std::net::IpAddr>().is_ok()
         || known.any(|at| at == "*" || host_name(at) == name)
@@ -220,7 +220,7 @@ mod tests {
     #[test]
     fn pages_of_other_origins_are_refused_unless_they_are_allowed() {
         let mut config = ServerConfig::new(NodeId(1), 1, BTreeMap::new(), "unused");
-        config.advertise_clients = vec!["http://n1.example:2379".to_owned()];
+        config.member.client_urls = vec!["http://n1.example:2379".to_owned()];
         let sent = |config: &ServerConfig, origin: Option<&str>, host: &str| {
             let request = Request::post("/v3/kv/put").header(header::HOST, host);
             let request = origin

@@ -81,7 +81,7 @@ pub(crate) async fn sample(ctx: Arc<Context>) {
             .await
             .is_err()
         {
-            tokio::time::sleep(ctx.config.heartbeat).await;
+            tokio::time::sleep(ctx.config.node.heartbeat).await;
         }
         ctx.recent.at_start.get_or_init(|| totals(&ctx));
     };

@@ -6,10 +6,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use quorate_backup::Bump;
+use quorate_backup::archive::{Archive, BackupOptions, Moment, Place, fetch, status};
 use quorate_proto::etcdserverpb as pb;
 use quorate_server::ServerConfig;
-use quorate_server::backup::Bump;
-use quorate_server::backup::archive::{Archive, BackupOptions, Moment, Place, fetch, status};
 use quorate_testkit::Random;
 
 use crate::cluster::Three;
@@ -349,8 +349,7 @@ async fn what_comes_before_a_damaged_or_missing_end_can_be_restored() {
         let (scratch, moment) = (Scratch::new(), Moment::Revision(revision));
         std::fs::create_dir_all(&scratch.0).expect("a directory");
         let copy = scratch.0.join("copy.db");
-        let recovery =
-            quorate_server::backup::archive::Recovery::fetch(&archive, None, moment, true, &copy).await;
+        let recovery = quorate_backup::archive::Recovery::fetch(&archive, None, moment, true, &copy).await;
         let recovery = recovery.expect("it is saved");
         One::start_with(|config| {
             let (_, proof) = recovery.restore(config, Bump::default()).expect("restored");

@@ -7,9 +7,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use quorate::{Index, LogReadError, Term};
+use quorate_backup::Bump;
+use quorate_backup::archive::{Archive, Moment, Timeline, fetch, timelines};
 use quorate_server::ServerConfig;
-use quorate_server::backup::Bump;
-use quorate_server::backup::archive::{Archive, Moment, Timeline, fetch, timelines};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use crate::archive::{archived, now, restored, saved, value};
@@ -110,7 +110,7 @@ impl Site {
         for server in &self.three.servers {
             retry(async || server.node().catch_up().await.ok()).await;
         }
-        flip_victim(&self.configs[member].data_dir);
+        flip_victim(&self.configs[member].node.data_dir);
         self.until_dropped(member, earlier).await;
     }
 

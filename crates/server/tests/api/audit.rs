@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use quorate_member::audit::AuditLog;
 use quorate_proto::etcdserverpb::{self as pb, auth_client::AuthClient as Auth};
-use quorate_server::{Address, ConsulPort, Port, ServerOptions, Serves};
+use quorate_server::{Address, Port, ServerConfig, Serves};
 use serde_json::{Value, json};
 use tonic::codegen::Service;
 use tonic::codegen::http::Request;
@@ -35,22 +35,25 @@ impl Audited {
         Audited::start_with(includes_reads, |_| ()).await
     }
 
-    async fn start_with(includes_reads: bool, adjust: impl FnOnce(&mut ServerOptions)) -> Audited {
+    async fn start_with(includes_reads: bool, adjust: impl FnOnce(&mut ServerConfig)) -> Audited {
         let (log, any) = (
             Arc::new(AuditLog::new("n1", includes_reads)),
             SocketAddr::from(([127, 0, 0, 1], 0)),
         );
-        let mut options = crate::zookeeper::options();
-        (options.consul_ports, options.audit_log) = (vec![ConsulPort::new(any, false)], Some(log.clone()));
-        adjust(&mut options);
         let port = |serves| Port {
             address: Address::Tcp(any),
             tls: false,
             serves,
         };
-        let one = One::start_with_options(options, |config| {
-            config.more_ports = [Serves::Grpc, Serves::Http, Serves::Metrics].map(port).into();
-            config.auth.bcrypt_cost = 4;
+        let one = One::start_with(|config| {
+            crate::zookeeper::enable(config);
+            crate::consul::enable(config);
+            config.member.audit_log = Some(log.clone());
+            config
+                .ports
+                .extend([Serves::Grpc, Serves::Http, Serves::Metrics].map(port));
+            config.member.auth.bcrypt_cost = 4;
+            adjust(config);
         });
         Audited { one: one.await, log }
     }
@@ -434,8 +437,8 @@ async fn each_request_of_zookeeper_has_one_line() {
 
 #[tokio::test]
 async fn zookeeper_logs_a_client_that_has_not_authenticated() {
-    let audited = Audited::start_with(false, |options| {
-        options.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always
+    let audited = Audited::start_with(false, |config| {
+        config.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always
     })
     .await;
     let mut client = ZooKeeper::connect(address(&audited.one.server)).await;
@@ -449,8 +452,8 @@ async fn zookeeper_logs_a_client_that_has_not_authenticated() {
 #[tokio::test]
 async fn zookeepers_lines_have_verified_names_first_and_acls_without_hashes() {
     let secret = "super:classified";
-    let audited = Audited::start_with(false, |options| {
-        options.zookeeper.credentials.super_digest = Some(digest(secret))
+    let audited = Audited::start_with(false, |config| {
+        config.zookeeper.credentials.super_digest = Some(digest(secret))
     })
     .await;
     let mut client = ZooKeeper::connect(address(&audited.one.server)).await;

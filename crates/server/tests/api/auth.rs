@@ -19,7 +19,7 @@ use crate::support::{
 type Auth = pb::auth_client::AuthClient<Channel>;
 
 pub async fn start() -> One {
-    let one = One::start_with(|config| config.auth.bcrypt_cost = 4).await;
+    let one = One::start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     set_up(&one.channel).await;
     one
 }
@@ -178,8 +178,8 @@ async fn a_login_needs_the_right_password() {
 #[tokio::test]
 async fn an_unused_token_expires() {
     let one = One::start_with(|config| {
-        config.auth.bcrypt_cost = 4;
-        config.auth.token_ttl = Duration::from_millis(1);
+        config.member.auth.bcrypt_cost = 4;
+        config.member.auth.token_ttl = Duration::from_millis(1);
     });
     let one = one.await;
     set_up(&one.channel).await;
@@ -525,9 +525,9 @@ async fn switching_authentication_off_ends_all_tokens() {
 #[tokio::test]
 async fn members_compact_by_themselves_while_users_need_permission() {
     let one = One::start_with(|config| {
-        config.auth.bcrypt_cost = 4;
+        config.member.auth.bcrypt_cost = 4;
         let time = Duration::from_millis(20);
-        config.auto_compaction = Some(quorate_server::Retention::Time(time));
+        config.member.auto_compaction = Some(quorate_server::Retention::Time(time));
     });
     let one = one.await;
     set_up(&one.channel).await;

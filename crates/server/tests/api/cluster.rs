@@ -8,7 +8,7 @@ use std::time::Duration;
 use prost::Message;
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::{Server, ServerConfig};
+use quorate_server::{Port, Server, ServerConfig};
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
 use tokio_stream::wrappers::ReceiverStream;
@@ -103,8 +103,8 @@ fn configurations(scratch: &Scratch, peer_ports: &[u16], ports: &[u16]) -> Vec<S
     let configuration = |((id, _), port): (&(u64, u16), &u16)| {
         let data = scratch.0.join(format!("n{id}"));
         let mut config = configure(NodeId(*id), 77, members(&all), data);
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.listen_peers = vec![([127, 0, 0, 1], *port).into()];
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.listen_peers = vec![([127, 0, 0, 1], *port).into()];
         config
     };
     all.iter().zip(ports).map(configuration).collect()
@@ -297,7 +297,7 @@ async fn a_watch_that_insists_on_a_leader_waits_for_the_first_one() {
     // The others are there before the first one gives up.
     configs
         .iter_mut()
-        .for_each(|config| config.election = Duration::from_secs(20));
+        .for_each(|config| config.set_election_timeout(Duration::from_secs(20)));
     let others = configs.split_off(1);
     let first = configs.remove(0);
     let first = quorate_server::start(first).await.expect("the server starts");
@@ -400,9 +400,10 @@ async fn member(n: u16, scratch: &Scratch, ports: &[u16], election: Duration) ->
         members(&all),
         scratch.0.join(format!("n{n}")),
     );
-    config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-    config.listen_peers = vec![([127, 0, 0, 1], ports[usize::from(n) - 1]).into()];
-    (config.election, config.heartbeat) = (election, election / 10);
+    config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+    config.node.listen_peers = vec![([127, 0, 0, 1], ports[usize::from(n) - 1]).into()];
+    config.set_election_timeout(election);
+    config.node.heartbeat = election / 10;
     quorate_server::start(config).await.expect("the server starts")
 }
 

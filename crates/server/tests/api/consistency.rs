@@ -10,7 +10,7 @@ use quorate::{DirDisk, Fatal, Priority};
 use quorate_base::{LogId, NodeId, StateMachine};
 use quorate_kv::{Command, Kv as Store, Options, PutRequest};
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::{ConsistencyChecks, Server, ServerConfig, ServerOptions};
+use quorate_server::{ConsistencyChecks, Port, Server, ServerConfig};
 
 use crate::support::{
     Kv, Maintenance, Scratch, channel, compact_to, configure, free_ports, get, http, in_time, members, ok,
@@ -22,8 +22,8 @@ fn config(scratch: &Scratch, ports: &[u16], id: u64) -> ServerConfig {
     let all: Vec<(u64, u16)> = (1..=3).zip(ports.iter().copied()).collect();
     let data = scratch.0.join(format!("n{id}"));
     let mut config = configure(NodeId(id), 77, members(&all), data);
-    config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-    config.listen_peers = vec![([127, 0, 0, 1], ports[id as usize - 1]).into()];
+    config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+    config.node.listen_peers = vec![([127, 0, 0, 1], ports[id as usize - 1]).into()];
     config
 }
 
@@ -72,7 +72,7 @@ async fn with_a_damaged_member(checks: ConsistencyChecks) -> (Vec<Server>, Scrat
     let mut servers = Vec::new();
     for id in 1..=3 {
         let mut config = config(&scratch, &ports, id);
-        config.consistency = checks;
+        config.member.consistency = checks;
         servers.push(quorate_server::start(config).await.expect("it starts"));
     }
     for server in &servers {
@@ -92,7 +92,7 @@ async fn with_a_damaged_member(checks: ConsistencyChecks) -> (Vec<Server>, Scrat
 async fn without_repair_a_member_with_other_keys_does_not_start() {
     let (servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
     let mut config = config(&scratch, &ports, 3);
-    config.consistency.at_start = true;
+    config.member.consistency.at_start = true;
     let mut damaged = start_without_repair(config).await;
     let ended = tokio::time::timeout(Duration::from_secs(60), damaged.ended()).await;
     let why = ended.expect("it ends").expect_err("with an error");
@@ -103,11 +103,9 @@ async fn without_repair_a_member_with_other_keys_does_not_start() {
     drop(servers);
 }
 
-async fn start_without_repair(config: ServerConfig) -> Server {
-    let mut options = ServerOptions::default();
-    options.repair.store_limit = 0;
-    let started = quorate_server::start_with(config, options).await;
-    started.expect("it starts")
+async fn start_without_repair(mut config: ServerConfig) -> Server {
+    config.member.repair.store_limit = 0;
+    quorate_server::start(config).await.expect("it starts")
 }
 
 /// Waits until a member has been repaired, has the right keys, and no alarm is left.
@@ -133,7 +131,7 @@ async fn assert_no_alarm_was_raised(server: &Server) {
 async fn the_initial_check_repairs_other_keys_before_they_are_served() {
     let (servers, scratch, ports) = with_a_damaged_member(ConsistencyChecks::default()).await;
     let mut config = config(&scratch, &ports, 3);
-    config.consistency.at_start = true;
+    config.member.consistency.at_start = true;
     let damaged = quorate_server::start(config).await.expect("it starts");
     let kv = Kv::new(channel(damaged.addresses()[0]).await);
     eventually(async || {
@@ -153,7 +151,7 @@ async fn the_periodic_check_repairs_other_keys_without_an_alarm() {
     };
     let (servers, scratch, ports) = with_a_damaged_member(checks).await;
     let mut config = config(&scratch, &ports, 3);
-    (config.consistency, config.priority) = (checks, Priority::High);
+    (config.member.consistency, config.node.priority) = (checks, Priority::High);
     let damaged = quorate_server::start(config).await.expect("it starts");
     until_repaired(&damaged).await;
     assert_no_alarm_was_raised(&servers[0]).await;
@@ -192,7 +190,7 @@ async fn alarm(server: &Server, action: pb::alarm_request::AlarmAction) {
 
 async fn start_with_high_priority(scratch: &Scratch, ports: &[u16]) -> Server {
     let mut config = config(scratch, ports, 3);
-    config.priority = Priority::High;
+    config.node.priority = Priority::High;
     quorate_server::start(config).await.expect("it starts")
 }
 
@@ -245,7 +243,7 @@ async fn an_alarm_for_lack_of_a_majority_ends_when_a_third_voter_decides() {
         .expect("a clean shutdown");
     let start = async |id| {
         let mut config = config(&scratch, &ports, id);
-        config.consistency = checks;
+        config.member.consistency = checks;
         quorate_server::start(config).await.expect("it starts")
     };
     let damaged = start(3).await;
@@ -399,7 +397,7 @@ async fn without_repair_a_member_that_has_hit_a_corrupt_block_avoids_leading() {
     let (servers, scratch, ports) = with_a_stopped_member().await;
     std::fs::write(scratch.0.join("n3/store.damaged"), "").expect("the store's marker");
     let mut config = config(&scratch, &ports, 3);
-    config.priority = Priority::High;
+    config.node.priority = Priority::High;
     let third = start_without_repair(config).await;
     assert_avoids_leading(&servers, &third).await;
 }
@@ -407,8 +405,8 @@ async fn without_repair_a_member_that_has_hit_a_corrupt_block_avoids_leading() {
 async fn an_alarm_is_raised(checks: ConsistencyChecks) {
     let (servers, scratch, ports) = with_a_damaged_member(checks).await;
     let mut config = config(&scratch, &ports, 3);
-    config.consistency = checks;
-    config.priority = Priority::High;
+    config.member.consistency = checks;
+    config.node.priority = Priority::High;
     let damaged = start_without_repair(config).await;
     wait_for_leader(&damaged).await;
     let mut kv = Kv::new(channel(servers[1].addresses()[0]).await);

@@ -16,27 +16,29 @@ mod sessions;
 
 use quorate_base::NodeId;
 use quorate_kv::consul::FEATURE_LEVEL;
-use quorate_server::{ConsulPort, Server, ServerConfig, ServerOptions};
+use quorate_server::{ConsulPort, Port, Server, ServerConfig};
 
 use crate::gateway::metric;
 use crate::support::{One, Scratch, configure, free_ports, members, status_when};
 use crate::zookeeper::eventually;
 use client::Client;
 
-/// The options of a server with one plain port for Consul clients.
-fn options() -> ServerOptions {
-    let mut options = ServerOptions::default();
-    options.consul_ports = vec![ConsulPort::new(([127, 0, 0, 1], 0).into(), false)];
-    options
+/// Gives a server one plain port for Consul clients.
+pub fn enable(config: &mut ServerConfig) {
+    config.consul_ports = vec![ConsulPort::new(([127, 0, 0, 1], 0).into(), false)];
 }
 
 async fn start() -> (One, Client) {
-    start_with(options(), |_| {}).await
+    start_with(|_| {}).await
 }
 
 /// A cluster of one, and a client for its first Consul port.
-async fn start_with(options: ServerOptions, adjust: impl FnOnce(&mut ServerConfig)) -> (One, Client) {
-    let one = One::start_with_options(options, adjust).await;
+async fn start_with(adjust: impl FnOnce(&mut ServerConfig)) -> (One, Client) {
+    let one = One::start_with(|config| {
+        enable(config);
+        adjust(config);
+    })
+    .await;
     let client = ready(&one.server).await;
     (one, client)
 }
@@ -55,8 +57,8 @@ pub fn three_configs(scratch: &Scratch) -> Vec<ServerConfig> {
     let all: Vec<(u64, u16)> = (1..).zip(free_ports(3)).collect();
     let config = |(id, port): &(u64, u16)| {
         let mut config = configure(NodeId(*id), 77, members(&all), scratch.0.join(format!("n{id}")));
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.listen_peers = vec![([127, 0, 0, 1], *port).into()];
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.listen_peers = vec![([127, 0, 0, 1], *port).into()];
         config
     };
     all.iter().map(config).collect()
@@ -65,12 +67,9 @@ pub fn three_configs(scratch: &Scratch) -> Vec<ServerConfig> {
 /// Starts members with a Consul port. The one that was elected is last.
 pub async fn start_all(configs: Vec<ServerConfig>) -> Vec<Server> {
     let mut servers = Vec::new();
-    for config in configs {
-        servers.push(
-            quorate_server::start_with(config, options())
-                .await
-                .expect("the server starts"),
-        );
+    for mut config in configs {
+        enable(&mut config);
+        servers.push(quorate_server::start(config).await.expect("the server starts"));
     }
     for server in &servers {
         ready(server).await;

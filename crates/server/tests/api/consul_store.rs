@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_backup::archive::Moment;
+use quorate_backup::{Bump, Snapshot};
 use quorate_base::NodeId;
 use quorate_kv::consul::{
     Behavior, Command, Entry, FEATURE_LEVEL, Items, Op, Proposal, Query, SESSION_PREFIX, Session, SessionId,
@@ -9,8 +11,6 @@ use quorate_kv::consul::{
 };
 use quorate_kv::reserved::Limit;
 use quorate_server::Server;
-use quorate_server::backup::archive::Moment;
-use quorate_server::backup::{Bump, Snapshot};
 use tonic::Code;
 
 use crate::archive::{archived, saved};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bytes::Buf;
-use quorate_server::{ConsulPort, ServerConfig, ServerOptions};
+use quorate_server::ServerConfig;
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
 
@@ -11,16 +11,15 @@ use crate::consul::client::{Client as Consul, base64};
 use crate::consul::until_blocked;
 use crate::support::{One, at_revision, compact_to, get, ok, post, put, status_when};
 use crate::zookeeper::client::*;
-use crate::zookeeper::{address, eventually, options};
+use crate::zookeeper::{address, eventually};
 
-async fn start(
-    change: impl FnOnce(&mut ServerOptions),
-    adjust: impl FnOnce(&mut ServerConfig),
-) -> (One, Client, Consul) {
-    let mut options = options();
-    options.consul_ports = vec![ConsulPort::new(([127, 0, 0, 1], 0).into(), false)];
-    change(&mut options);
-    let one = One::start_with_options(options, adjust).await;
+async fn start(adjust: impl FnOnce(&mut ServerConfig)) -> (One, Client, Consul) {
+    let one = One::start_with(|config| {
+        crate::zookeeper::enable(config);
+        crate::consul::enable(config);
+        adjust(config);
+    })
+    .await;
     status_when(&one.server, |now| {
         now.membership.level >= quorate_kv::keyspace::FEATURE_LEVEL
     })
@@ -69,7 +68,7 @@ fn delete(path: &str) -> Record {
 
 #[tokio::test]
 async fn a_deleted_subtree_comes_back_without_its_ephemeral_nodes_and_nothing_goes_back() {
-    let (one, mut tree, _) = start(|_| {}, |_| {}).await;
+    let (one, mut tree, _) = start(|_| {}).await;
     for (path, flags) in [
         ("/a", PERSISTENT),
         ("/a/q", PERSISTENT),
@@ -116,7 +115,7 @@ async fn a_deleted_subtree_comes_back_without_its_ephemeral_nodes_and_nothing_go
 
 #[tokio::test]
 async fn a_revert_in_several_batches_deletes_children_first_and_keeps_the_parents_of_a_lock() {
-    let (one, mut tree, _) = start(|_| {}, |_| {}).await;
+    let (one, mut tree, _) = start(|_| {}).await;
     let target = tree.ok(sync()).await.zxid;
     for path in ["/a", "/a-b", "/a-b/c", "/held", "/held/in"] {
         tree.ok(create(path, "", PERSISTENT)).await;
@@ -144,7 +143,7 @@ async fn a_revert_in_several_batches_deletes_children_first_and_keeps_the_parent
 
 #[tokio::test]
 async fn a_consul_prefix_comes_back_with_its_flags_but_without_locks() {
-    let (one, _, consul) = start(|_| {}, |_| {}).await;
+    let (one, _, consul) = start(|_| {}).await;
     assert!(
         consul.put("kv/app/a?flags=7", "1").await
             && consul.acquire("app/lock", &consul.session(json!({})).await).await
@@ -166,7 +165,7 @@ async fn a_consul_prefix_comes_back_with_its_flags_but_without_locks() {
 
 #[tokio::test]
 async fn old_nodes_give_way_to_the_quota_and_etcds_history_stays() {
-    let (one, mut tree, _) = start(|_| {}, |config| config.quota = Some(128 << 20)).await;
+    let (one, mut tree, _) = start(|config| config.member.quota = Some(128 << 20)).await;
     let first = ok(one.kv().put(put("key", "1"))).await.header.unwrap().revision;
     ok(one.kv().put(put("key", "2"))).await;
     tree.ok(create("/a", "", PERSISTENT)).await;
@@ -182,11 +181,7 @@ async fn old_nodes_give_way_to_the_quota_and_etcds_history_stays() {
 
 #[tokio::test]
 async fn a_prefix_keeps_the_index_of_its_last_deletion_after_the_retention() {
-    let (one, _, consul) = start(
-        |options| options.consul_retention = Duration::from_millis(100),
-        |_| {},
-    )
-    .await;
+    let (one, _, consul) = start(|config| config.member.consul_retention = Duration::from_millis(100)).await;
     assert!(
         consul.put("kv/app/a", "").await
             && consul.put("kv/app/b", "").await
@@ -210,10 +205,10 @@ async fn each_keyspace_has_its_own_retention() {
     for short in [0, 1] {
         let mut retentions = [Duration::from_secs(86_400); 2];
         retentions[short] = Duration::from_millis(50);
-        let set = |options: &mut ServerOptions| {
-            [options.zookeeper_retention, options.consul_retention] = retentions;
+        let set = |config: &mut ServerConfig| {
+            [config.member.zookeeper_retention, config.member.consul_retention] = retentions;
         };
-        let (one, mut tree, consul) = start(set, |_| {}).await;
+        let (one, mut tree, consul) = start(set).await;
         tree.ok(create("/a", "", PERSISTENT)).await;
         let mut count = 0;
         let mut write_all = async || {
@@ -246,7 +241,7 @@ async fn each_keyspace_has_its_own_retention() {
 
 #[tokio::test]
 async fn locks_have_their_holders_and_waiters_and_an_operator_can_end_them() {
-    let (one, mut holder, consul) = start(|_| {}, |_| {}).await;
+    let (one, mut holder, consul) = start(|_| {}).await;
     let mut waiter = Client::connect(address(&one.server)).await;
     holder.ok(create("/job", "", PERSISTENT)).await;
     holder
@@ -287,7 +282,7 @@ async fn locks_have_their_holders_and_waiters_and_an_operator_can_end_them() {
 
 #[tokio::test]
 async fn requests_that_arrive_with_the_end_of_the_input_are_served() {
-    let (one, mut observer, consul) = start(|_| {}, |_| {}).await;
+    let (one, mut observer, consul) = start(|_| {}).await;
     let mut leaving = Client::connect(address(&one.server)).await;
     leaving.ok(create("/lock", "", EPHEMERAL)).await;
     observer.ok(exists("/lock", true)).await;
@@ -309,7 +304,7 @@ async fn requests_that_arrive_with_the_end_of_the_input_are_served() {
 
 #[tokio::test]
 async fn a_raised_request_limit_applies_to_both_protocols() {
-    let (_one, mut tree, consul) = start(|_| {}, |config| config.max_request_bytes = 10 << 20).await;
+    let (_one, mut tree, consul) = start(|config| config.node.max_proposal = 10 << 20).await;
     let value = vec![7; 5 << 20];
     tree.ok(create("/a", &value, PERSISTENT)).await;
     assert!(tree.ok(get_data("/a", false)).await.buffer() == value);
@@ -323,11 +318,11 @@ async fn a_raised_request_limit_applies_to_both_protocols() {
 
 #[tokio::test]
 async fn only_a_verified_identity_passes_when_authentication_is_required() {
-    let require = |options: &mut ServerOptions| {
-        options.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always;
-        options.zookeeper.credentials.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
+    let require = |config: &mut ServerConfig| {
+        config.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always;
+        config.zookeeper.credentials.super_digest = Some("super:D/InIHSb7yEEbrWz8b9l71RjZJU=".into());
     };
-    let (one, mut anonymous, _) = start(require, |_| {}).await;
+    let (one, mut anonymous, _) = start(require).await;
     assert_eq!(anonymous.call(get_children("/")).await.error, -124);
     assert!(anonymous.receive().await.is_none());
     for (login, error) in [("anybody:test", -124), ("super:test", 0)] {

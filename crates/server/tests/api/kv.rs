@@ -445,7 +445,7 @@ async fn status_and_hashes_tell_the_state_of_the_store() {
 
 #[tokio::test]
 async fn a_streamed_range_is_the_range_in_pieces() {
-    let one = One::start_with(|config| config.max_request_bytes = 4096).await;
+    let one = One::start_with(|config| config.node.max_proposal = 4096).await;
     let mut kv = one.kv();
     for n in 0..60 {
         kv.put(put(&format!("k{n:02}"), &"v".repeat(n * 10)))
@@ -516,7 +516,7 @@ async fn a_streamed_range_is_the_range_in_pieces() {
 
 #[tokio::test]
 async fn a_streamed_range_with_a_sort_target_is_sorted_or_refused() {
-    let one = One::start_with(|config| config.max_request_bytes = 4096).await;
+    let one = One::start_with(|config| config.node.max_proposal = 4096).await;
     let mut kv = one.kv();
     for (key, value) in [("k1", "pear"), ("k2", "apple"), ("k3", "fig")] {
         ok(kv.put(put(key, value))).await;
@@ -549,7 +549,7 @@ async fn a_streamed_range_with_a_sort_target_is_sorted_or_refused() {
 
 #[tokio::test]
 async fn a_transaction_has_as_many_operations_as_the_server_allows() {
-    let one = One::start_with(|config| config.max_txn_ops = 1000).await;
+    let one = One::start_with(|config| config.member.max_txn_ops = 1000).await;
     let puts = |count: usize| transaction((0..count).map(|n| put_op(put(&format!("k{n}"), "v"))).collect());
     let refused = one.kv().txn(puts(1001)).await.expect_err("one too many");
     assert_eq!(

@@ -251,7 +251,7 @@ async fn an_empty_member_of_an_earlier_version_is_joining_too() {
 /// Otherwise a member that crashed and restarted without a quorum would serve with authentication off.
 #[tokio::test]
 async fn enabling_authentication_flushes_the_store_although_writes_go_on() {
-    let one = One::start_with(|config| config.auth.bcrypt_cost = 4).await;
+    let one = One::start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     crate::auth::set_up(&one.channel).await;
     let enabled_at = one.server.node().status().last_log.index;
     let root = token(&one.channel, "root").await;

@@ -2,6 +2,7 @@
 
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
+use quorate_server::Port;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::Code;
@@ -109,8 +110,8 @@ async fn a_member_is_healthy_to_grpc_once_it_has_the_clusters_state() {
     let start = async |id: u64| {
         let all = members(&[(1, ports[0]), (2, ports[1])]);
         let mut config = configure(NodeId(id), 77, all, scratch.0.join(id.to_string()));
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.listen_peers = vec![([127, 0, 0, 1], ports[id as usize - 1]).into()];
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.listen_peers = vec![([127, 0, 0, 1], ports[id as usize - 1]).into()];
         quorate_server::start(config).await.expect("one of two")
     };
     let server = start(1).await;

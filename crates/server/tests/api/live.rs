@@ -4,10 +4,10 @@ use std::fs;
 use std::io;
 use std::path::Path;
 
+use quorate_backup::{Granted, Snapshot, Summary};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::mvccpb::{Event, KeyValue};
-use quorate_server::backup::{Granted, Snapshot, Summary};
 use tokio_stream::StreamExt;
 
 use crate::snapshots::{attached, bumped_etcd, hash, save, with_history};

@@ -39,7 +39,7 @@ async fn a_call_that_takes_one_message_refuses_two() {
 
 #[tokio::test]
 async fn a_token_in_the_trailers_identifies_nobody() {
-    let one = One::start_with(|config| config.auth.bcrypt_cost = 4).await;
+    let one = One::start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     crate::auth::set_up(&one.channel).await;
     let token = crate::auth::token(&one.channel, "root").await;
     let lease = pb::LeaseTimeToLiveRequest { id: 1, keys: true };

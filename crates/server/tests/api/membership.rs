@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::{Member, Server, ServerConfig};
+use quorate_server::{Member, Port, Server, ServerConfig};
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -226,7 +226,7 @@ async fn a_member_added_as_a_voter_is_listed_as_one_and_costs_no_quorum() {
 
 #[tokio::test]
 async fn without_the_strict_check_members_can_be_added_before_others_are_started() {
-    let one = One::start_with(|config| config.strict_reconfig_check = false).await;
+    let one = One::start_with(|config| config.member.strict_reconfig_check = false).await;
     let mut cluster = Cluster::new(one.channel.clone());
     for url in ["http://127.0.0.1:1", "http://127.0.0.1:2"] {
         cluster.member_add(add(url, false)).await.expect("added");
@@ -286,8 +286,8 @@ impl Two {
             .map(|port| format!("http://127.0.0.1:{port}"))
             .collect();
         let mut config = configure(NodeId(1), 77, members(&[(1, ports[0])]), scratch.0.join("first"));
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.listen_peers = vec![([127, 0, 0, 1], ports[0]).into()];
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.listen_peers = vec![([127, 0, 0, 1], ports[0]).into()];
         let of_first = config.clone();
         let first = quorate_server::start(config).await.expect("the first starts");
         wait_for_leader(&first).await;
@@ -322,16 +322,16 @@ impl Two {
             known.collect(),
             scratch.0.join("second"),
         );
-        config.name = "second".into();
-        config.join = true;
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.listen_peers = vec![([127, 0, 0, 1], ports[1]).into()];
+        config.node.name = "second".into();
+        config.node.join = true;
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.listen_peers = vec![([127, 0, 0, 1], ports[1]).into()];
         (first, [of_first, config], scratch)
     }
 
     async fn start(as_learner: bool) -> Two {
         let (first, [_, config], scratch) = Two::prepare(as_learner).await;
-        let (id, to_first) = (config.id.0, channel(first.addresses()[0]).await);
+        let (id, to_first) = (config.node.id.0, channel(first.addresses()[0]).await);
         let second = quorate_server::start(config).await.expect("the second starts");
         wait_for_leader(&second).await;
         let to_second = channel(second.addresses()[0]).await;

@@ -10,7 +10,7 @@ use prost::{Message, Name};
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request as Op, response_op::Response as Done};
 use quorate_proto::json;
 use quorate_proto::v3lockpb::{LockRequest, lock_client::LockClient};
-use quorate_server::{MemoryLimit, ServerOptions};
+use quorate_server::MemoryLimit;
 use tokio_stream::StreamExt;
 use tonic::body::Body;
 use tonic::codec::CompressionEncoding;
@@ -24,9 +24,11 @@ const MIB: usize = 1 << 20;
 
 /// A server with the smallest limit. About 10 MiB of it are for large responses.
 pub async fn start(stall_timeout: Duration) -> One {
-    let mut options = ServerOptions::default();
-    (options.memory_limit, options.stall_timeout) = (Some(MemoryLimit::MIN), stall_timeout);
-    One::start_with_options(options, |config| config.auth.bcrypt_cost = 4).await
+    One::start_with(|config| {
+        (config.member.memory_limit, config.member.stall_timeout) = (Some(MemoryLimit::MIN), stall_timeout);
+        config.member.auth.bcrypt_cost = 4;
+    })
+    .await
 }
 
 /// No test waits this long.

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
+use quorate_backup::archive::{BackupOptions, Place};
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::backup::archive::{BackupOptions, Place};
-use quorate_server::{ConsulPort, ServerOptions, ZooKeeperPort};
+use quorate_server::{ConsulPort, ZooKeeperPort};
 
 use crate::cluster::Three;
 use crate::gateway::{metric, metric_if_there};
@@ -94,7 +94,7 @@ const DASHBOARD_SERIES: [&str; 49] = [
 
 #[tokio::test]
 async fn dashboards_for_etcd_find_their_series() {
-    let one = One::start_with(|config| config.extensive_metrics = true).await;
+    let one = One::start_with(|config| config.etcd.extensive_metrics = true).await;
     let mut kv = one.kv();
     kv.put(put("a", "b")).await.expect("a put");
     kv.put(put("", "b")).await.expect_err("no key");
@@ -294,11 +294,10 @@ fn series(text: &str) -> BTreeSet<&str> {
 #[tokio::test]
 async fn our_dashboard_and_alerts_name_series_that_exist() {
     let backups = Scratch::new();
-    let mut options = ServerOptions::default();
-    options.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), false)];
-    options.consul_ports = vec![ConsulPort::new(([127, 0, 0, 1], 0).into(), false)];
-    let one = One::start_with_options(options, |config| {
-        config.extensive_metrics = true;
+    let one = One::start_with(|config| {
+        config.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), false)];
+        config.consul_ports = vec![ConsulPort::new(([127, 0, 0, 1], 0).into(), false)];
+        config.etcd.extensive_metrics = true;
         config.backup = Some(BackupOptions {
             place: Place::new(backups.0.to_str().expect("text")).expect("a directory"),
             retention: Duration::from_secs(3600),

@@ -25,7 +25,9 @@ async fn status(at: SocketAddr, path: &str) -> u16 {
 #[tokio::test]
 async fn a_port_serves_what_it_is_for() {
     let one = One::start_with(|config| {
-        config.more_ports = [Serves::Metrics, Serves::Http, Serves::Grpc].map(port).to_vec();
+        config
+            .ports
+            .extend([Serves::Metrics, Serves::Http, Serves::Grpc].map(port));
     })
     .await;
     let [all, pages, only_http, only_grpc] = *one.server.addresses() else {
@@ -60,10 +62,10 @@ async fn clients_connect_to_a_socket_in_the_file_system() {
     let path = scratch.0.join("client.sock");
     let one = One::start_with(|config| {
         let address = Address::Unix(path.clone());
-        config.more_ports = vec![Port {
+        config.ports.push(Port {
             address,
             ..port(Serves::Everything)
-        }];
+        });
     })
     .await;
     let socket = Endpoint::from_shared(format!("unix://{}", path.display())).expect("an address");

@@ -11,7 +11,7 @@ use crate::zookeeper::eventually;
 #[tokio::test]
 async fn a_store_over_its_quota_refuses_writes_until_it_is_smaller() {
     const QUOTA: u64 = 16 << 20;
-    let one = One::start_with(|config| config.quota = Some(QUOTA)).await;
+    let one = One::start_with(|config| config.member.quota = Some(QUOTA)).await;
     let mut kv = one.kv();
     let value = "v".repeat(1 << 20);
     let mut written = 0;
@@ -52,7 +52,7 @@ async fn a_store_over_its_quota_refuses_writes_until_it_is_smaller() {
 #[tokio::test]
 async fn without_a_quota_the_limit_is_that_of_the_disk() {
     let mut data = None;
-    let one = One::start_with(|config| data = Some(config.data_dir.clone())).await;
+    let one = One::start_with(|config| data = Some(config.node.data_dir.clone())).await;
     let status = ok(one.maintenance().status(pb::StatusRequest {})).await;
     let disk = rustix::fs::statvfs(data.expect("a directory")).expect("a file system");
     let whole_disk = i64::try_from(disk.f_blocks * disk.f_frsize).expect("no disk is as large");
@@ -63,7 +63,7 @@ async fn without_a_quota_the_limit_is_that_of_the_disk() {
 #[tokio::test]
 async fn the_tombstones_of_the_compacted_revision_do_not_count() {
     const QUOTA: i64 = 2 << 20;
-    let one = One::start_with(|config| config.quota = Some(QUOTA as u64)).await;
+    let one = One::start_with(|config| config.member.quota = Some(QUOTA as u64)).await;
     let (mut kv, mut maintenance) = (one.kv(), one.maintenance());
     let mut written = 0;
     while kv.put(put(&format!("k{written:010000}"), "")).await.is_ok() {
@@ -105,7 +105,10 @@ async fn a_restart_during_the_recovery_raises_no_alarm() {
     const QUOTA: u64 = 2 << 20;
     let scratch = Scratch::new();
     let start = async |quota| {
-        One::start_with(|config| (config.data_dir, config.quota) = (scratch.0.join("data"), quota)).await
+        One::start_with(|config| {
+            (config.node.data_dir, config.member.quota) = (scratch.0.join("data"), quota)
+        })
+        .await
     };
     let one = start(None).await;
     for n in 0..400 {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_base::NodeId;
 use quorate_conformance::transport::MemNetwork;
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::Server;
+use quorate_server::{Port, Server};
 use tonic::Code;
 
 use crate::support::{
@@ -25,11 +25,11 @@ async fn start(network: &MemNetwork, scratch: &Scratch) -> Vec<Server> {
     for (id, _) in ALL {
         let data = scratch.0.join(format!("n{id}"));
         let mut config = configure(NodeId(id), 77, members(&ALL), data);
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.transport = Some(Arc::new(network.at(address(id))));
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.transport = Some(Arc::new(network.at(address(id))));
         if id == 1 {
-            config.priority = quorate::Priority::High;
-            config.election = Duration::from_secs(60);
+            config.node.priority = quorate::Priority::High;
+            config.set_election_timeout(Duration::from_secs(60));
         }
         servers.push(quorate_server::start(config).await.expect("the server starts"));
     }

@@ -219,10 +219,12 @@ async fn a_connection_that_is_not_read_is_closed_after_its_streams() {
 #[tokio::test]
 async fn unread_responses_end_before_their_views_fill_the_quota() {
     const QUOTA: u64 = 64 << 20;
-    let mut options = quorate_server::ServerOptions::default();
-    options.memory_limit = Some(quorate_server::MemoryLimit::new(512 << 20).unwrap());
-    options.stall_timeout = crate::memory::NEVER;
-    let one = One::start_with_options(options, |config| config.quota = Some(QUOTA)).await;
+    let one = One::start_with(|config| {
+        config.member.memory_limit = Some(quorate_server::MemoryLimit::new(512 << 20).unwrap());
+        config.member.stall_timeout = crate::memory::NEVER;
+        config.member.quota = Some(QUOTA);
+    })
+    .await;
     fill(&one, 50, 200_000).await;
     let compact = async |revision| {
         let physical = pb::CompactionRequest {

@@ -4,9 +4,10 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_backup::{Bump, Snapshot, SnapshotError};
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::backup::{Bump, Snapshot, SnapshotError};
+use quorate_server::Port;
 
 use crate::support::{
     Lease, Maintenance, One, Scratch, at_revision, compact_to, configure, get, members, ok, put, put_op,
@@ -222,14 +223,14 @@ async fn a_restore_that_was_interrupted_begins_again() {
     let (one, scratch) = (with_history().await, Scratch::new());
     let file = save(&one, &scratch.0).await;
     let mut config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
-    config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
+    config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
     let member = quorate::Member::new("n7", "127.0.0.1:0");
     let node = quorate::Config::new(
         NodeId(7),
         77,
         "n7",
         [(NodeId(7), member)].into(),
-        &config.data_dir,
+        &config.node.data_dir,
     );
     let interrupted = quorate::found(node, |disk, _| {
         disk.open("store.new", true)?;

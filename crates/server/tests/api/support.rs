@@ -11,7 +11,7 @@ use std::time::Duration;
 use quorate::{Index, LogReadError};
 use quorate_base::NodeId;
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::{Member, Server, ServerConfig, ServerOptions};
+use quorate_server::{Member, Port, Server, ServerConfig};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tonic::transport::Channel;
@@ -54,17 +54,11 @@ impl One {
 
     /// Starts a cluster of one, on a configuration changed by `adjust`, and waits until it leads.
     pub async fn start_with(adjust: impl FnOnce(&mut ServerConfig)) -> One {
-        One::start_with_options(ServerOptions::default(), adjust).await
-    }
-
-    pub async fn start_with_options(options: ServerOptions, adjust: impl FnOnce(&mut ServerConfig)) -> One {
         let scratch = Scratch::new();
         let mut config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
         adjust(&mut config);
-        let server = quorate_server::start_with(config, options)
-            .await
-            .expect("the server starts");
+        let server = quorate_server::start(config).await.expect("the server starts");
         wait_until_ready(&server).await;
         let address = server.addresses()[0];
         One {

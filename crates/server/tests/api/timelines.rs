@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use quorate_proto::etcdserverpb as pb;
-use quorate_server::ServerConfig;
-use quorate_server::backup::archive::{
+use quorate_backup::archive::{
     Archive, Cause, Moment, Proof, Recovery, Timeline, delete_timeline, timelines,
 };
-use quorate_server::backup::{Bump, recover_and_bump};
+use quorate_backup::{Bump, recover_and_bump};
+use quorate_proto::etcdserverpb as pb;
+use quorate_server::ServerConfig;
 
 use crate::archive::{archived, fails_again, failures, now, saved};
 use crate::gateway::metric_if_there;
@@ -61,9 +61,9 @@ impl Site {
 
     async fn serve(&self, name: &str) -> One {
         One::start_with(|config| {
-            config.data_dir = self.dir(name);
-            let owner = quorate::owner(&config.data_dir).expect("readable");
-            config.cluster = owner.map_or(config.cluster, |owner| owner.cluster);
+            config.node.data_dir = self.dir(name);
+            let owner = quorate::owner(&config.node.data_dir).expect("readable");
+            config.node.cluster = owner.map_or(config.node.cluster, |owner| owner.cluster);
             archived(&self.archive)(config);
         })
         .await
@@ -123,7 +123,7 @@ impl Site {
         let proof = self
             .restore_to(&config, timeline, moment, true, Bump::default())
             .await?;
-        let one = One::start_with(|own| own.data_dir = config.data_dir).await;
+        let one = One::start_with(|own| own.node.data_dir = config.node.data_dir).await;
         let all = pb::RangeRequest {
             range_end: "\0".into(),
             keys_only: true,
@@ -199,7 +199,7 @@ async fn check_fork(revive: impl FnOnce(&Path), cause: Cause) {
 
 #[tokio::test]
 async fn a_recovered_cluster_starts_a_timeline() {
-    let recover = |dir: &Path| drop(quorate_server::recover::recover(dir, 77).expect("recovered"));
+    let recover = |dir: &Path| drop(quorate_member::recover::recover(dir, 77).expect("recovered"));
     check_fork(recover, Cause::Recovered).await;
 }
 
@@ -282,7 +282,7 @@ async fn an_outage_with_a_restart_leaves_no_gap() {
 async fn changes_that_were_never_archived_are_a_gap() {
     let site = Site::new();
     site.session("data", "common", 2).await;
-    let one = One::start_with(|config| config.data_dir = site.dir("data")).await;
+    let one = One::start_with(|config| config.node.data_dir = site.dir("data")).await;
     put_many_bytes(&one).await;
     let meanwhile = now();
     stop(one).await;
@@ -412,10 +412,10 @@ async fn a_deleted_snapshot_is_replaced() {
 async fn a_recovery_does_not_hide_a_gap() {
     let site = Site::new();
     site.session("data", "common", 2).await;
-    let one = One::start_with(|config| config.data_dir = site.dir("data")).await;
+    let one = One::start_with(|config| config.node.data_dir = site.dir("data")).await;
     put_many_bytes(&one).await;
     stop(one).await;
-    quorate_server::recover::recover(&site.dir("data"), 77).expect("recovered");
+    quorate_member::recover::recover(&site.dir("data"), 77).expect("recovered");
     site.session("data", "new", 0).await;
     let [_, new] = &site.timelines().await[..] else {
         panic!("two timelines")
@@ -428,7 +428,7 @@ async fn a_raised_revision_is_a_gap_only_if_a_write_was_not_archived() {
     for unarchived in [0, 1] {
         let site = Site::new();
         site.session("data", "common", 2).await;
-        let one = One::start_with(|config| config.data_dir = site.dir("data")).await;
+        let one = One::start_with(|config| config.node.data_dir = site.dir("data")).await;
         put_keys(&one, "unarchived", unarchived, "v").await;
         stop(one).await;
         recover_and_bump(

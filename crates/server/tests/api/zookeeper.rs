@@ -12,22 +12,28 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use quorate_base::NodeId;
-use quorate_server::{Server, ServerOptions, ZooKeeperPort};
+use quorate_server::{Port, Server, ServerConfig, ZooKeeperPort};
 
 use crate::gateway::metric_if_there;
 use crate::support::{One, Scratch, configure, free_ports, in_time, members, wait_for_leader};
 
-/// The options of a server with one plain port for ZooKeeper clients, which allows long session timeouts.
-pub fn options() -> ServerOptions {
-    let mut options = ServerOptions::default();
-    options.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), false)];
-    options.zookeeper.max_session_timeout = Duration::from_millis(client::LONG_TIMEOUT_MS as u64);
-    options
+/// Gives a server one plain port for ZooKeeper clients, which allows long session timeouts.
+pub fn enable(config: &mut ServerConfig) {
+    config.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), false)];
+    config.zookeeper.max_session_timeout = Duration::from_millis(client::LONG_TIMEOUT_MS as u64);
 }
 
-/// A cluster of one with these options, and its address for ZooKeeper clients.
-pub async fn start_one(options: ServerOptions) -> (One, SocketAddr) {
-    let one = One::start_with_options(options, |_| {}).await;
+pub async fn start_one() -> (One, SocketAddr) {
+    start_with(|_| {}).await
+}
+
+/// A cluster of one, and the address of its first port for ZooKeeper clients.
+pub async fn start_with(adjust: impl FnOnce(&mut ServerConfig)) -> (One, SocketAddr) {
+    let one = One::start_with(|config| {
+        enable(config);
+        adjust(config);
+    })
+    .await;
     let address = address(&one.server);
     (one, address)
 }
@@ -43,13 +49,10 @@ pub async fn start_three() -> (Vec<Server>, Scratch) {
     let all: Vec<(u64, u16)> = (1..).zip(free_ports(3)).collect();
     for (id, port) in &all {
         let mut config = configure(NodeId(*id), 77, members(&all), scratch.0.join(format!("n{id}")));
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.listen_peers = vec![([127, 0, 0, 1], *port).into()];
-        servers.push(
-            quorate_server::start_with(config, options())
-                .await
-                .expect("the server starts"),
-        );
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.listen_peers = vec![([127, 0, 0, 1], *port).into()];
+        enable(&mut config);
+        servers.push(quorate_server::start(config).await.expect("the server starts"));
     }
     for server in &servers {
         wait_for_leader(server).await;

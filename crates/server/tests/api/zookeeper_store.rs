@@ -7,15 +7,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate::DirDisk;
+use quorate_backup::archive::{Archive, Moment, Observer, Proof, Recovery};
+use quorate_backup::{Bump, Snapshot, export};
 use quorate_base::NodeId;
 use quorate_kv::zookeeper::{
     AclEntry, Attach, Batch, Command, FEATURE_LEVEL, Id, Limit, Mode, Op, Stat, Writer, lease_id, permission,
 };
 use quorate_kv::{Event, HashKv, Kv as Store, Options};
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::backup::archive::{Archive, Moment, Observer, Proof, Recovery};
-use quorate_server::backup::{Bump, Snapshot, export};
-use quorate_server::{Server, ServerConfig};
+use quorate_server::{Port, Server, ServerConfig};
 use tonic::Code;
 
 use crate::archive::{archived, now, saved};
@@ -25,7 +25,7 @@ use crate::support::{
     status_when, until_hashed,
 };
 use crate::zookeeper::client::{self, Client, PERSISTENT, Record};
-use crate::zookeeper::{address, eventually, options};
+use crate::zookeeper::{address, eventually};
 
 const WRITER: Writer = Writer {
     session: 5,
@@ -339,8 +339,9 @@ async fn members_agree_after_a_restart_and_after_a_snapshot() {
     let file = save(&source, &scratch.0).await;
     // A restored member has no log, so those that join get the tree in a snapshot.
     let first = One::start_with(|config| {
-        config.members = members(&[(7, ports[0])]);
-        config.listen_peers = vec![([127, 0, 0, 1], ports[0]).into()];
+        let own = quorate::Member::new("n7", format!("127.0.0.1:{}", ports[0]));
+        config.node.members.insert(NodeId(7), own);
+        config.node.listen_peers = vec![([127, 0, 0, 1], ports[0]).into()];
         restore(&file, config, Bump::default());
     })
     .await;
@@ -362,9 +363,9 @@ async fn members_agree_after_a_restart_and_after_a_snapshot() {
         });
         let name = format!("m{port}");
         let mut config = configure(joined.id, joined.cluster, known.collect(), scratch.0.join(&name));
-        (config.name, config.join) = (name, true);
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
-        config.listen_peers = vec![([127, 0, 0, 1], port).into()];
+        (config.node.name, config.node.join) = (name, true);
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
+        config.node.listen_peers = vec![([127, 0, 0, 1], port).into()];
         quorate_server::start(config).await.expect("it starts")
     };
     let joined = add(ports[1]).await;
@@ -403,7 +404,7 @@ async fn members_agree_after_a_restart_and_after_a_snapshot() {
 #[tokio::test]
 async fn a_store_over_its_quota_admits_sessions_and_deletes() {
     const QUOTA_EXCEEDED: i32 = -125;
-    let one = One::start_with_options(options(), |config| config.quota = Some(16 << 20)).await;
+    let (one, _) = crate::zookeeper::start_with(|config| config.member.quota = Some(16 << 20)).await;
     let mut writer = Client::connect(address(&one.server)).await;
     let data = vec![7; 1_000_000];
     for n in 0.. {
@@ -441,7 +442,7 @@ async fn a_store_over_its_quota_admits_sessions_and_deletes() {
 
 #[tokio::test]
 async fn the_activity_view_and_the_apply_times_include_zookeeper_clients() {
-    let one = One::start_with_options(options(), |_| {}).await;
+    let (one, _) = crate::zookeeper::start_one().await;
     let mut client = Client::connect(address(&one.server)).await;
     client.ok(client::create("/app", "data", PERSISTENT)).await;
     client.ok(client::get_data("/app", false)).await;

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use quorate::Handle;
 use quorate_base::{NodeId, Shrink};
-use quorate_server::{KvMachine, MemoryLimit, ServerConfig, ServerOptions};
+use quorate_server::{KvMachine, MemoryLimit, Port, ServerConfig};
 use quorate_testkit::disk::MemDisk;
 use quorate_testkit::{Random, TempDir};
 use tokio::sync::{oneshot, watch};
@@ -100,22 +100,19 @@ impl Cluster {
 
     async fn start(&self, id: u64, disk: MemDisk, seed: u64) {
         let mut config = config(id, self.size, self.directory.path());
-        std::fs::create_dir_all(&config.data_dir).expect("a directory");
-        config.transport = Some(self.network.listen(peer_address(id)));
-        config.listen_clients = vec![([127, 0, 0, 1], 0).into()];
+        std::fs::create_dir_all(&config.node.data_dir).expect("a directory");
+        config.node.transport = Some(self.network.listen(peer_address(id)));
+        config.ports = vec![Port::plain(([127, 0, 0, 1], 0))];
         config.client_threads = CLIENT_THREADS;
         // The standby thread takes over after a quarter of this.
-        config.heartbeat = Duration::from_millis(Random(seed).pick(&[20, 50, 100]));
-        config.max_request_bytes = 256 << 10;
-        config.slow_request = Duration::from_secs(10);
-        let mut options = ServerOptions::default();
-        options.memory_limit = MemoryLimit::new(1 << 30).ok();
-        options.stall_timeout = 10 * crate::run::DEADLINE;
-        options.shrink = Shrink::by(seed);
-        options.disk = Some(Delayed::disk(disk.shared(), seed));
-        let mut server = quorate_server::start_with(config, options)
-            .await
-            .expect("the member starts");
+        config.node.heartbeat = Duration::from_millis(Random(seed).pick(&[20, 50, 100]));
+        config.node.max_proposal = 256 << 10;
+        config.etcd.slow_request = Duration::from_secs(10);
+        config.member.memory_limit = MemoryLimit::new(1 << 30).ok();
+        config.member.stall_timeout = 10 * crate::run::DEADLINE;
+        config.member.shrink = Shrink::by(seed);
+        config.member.disk = Some(Delayed::disk(disk.shared(), seed));
+        let mut server = quorate_server::start(config).await.expect("the member starts");
         let (node, address) = (server.node().clone(), server.addresses()[0]);
         let (stop, stopped) = oneshot::channel();
         let owner = tokio::spawn(async move {

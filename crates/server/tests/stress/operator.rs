@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use quorate::DirDisk;
 use quorate_admin::repair::Scrubbed;
+use quorate_backup::{Bump, Snapshot};
 use quorate_base::{Disk, Index, StateMachine};
 use quorate_kv::{Kv, Options, RangeRequest, ReadView};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
-use quorate_server::backup::{Bump, Snapshot};
 use quorate_testkit::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -91,7 +91,7 @@ impl Client {
             restored.expect("a valid snapshot").revision >= floor,
             "a stale snapshot"
         );
-        let disk = DirDisk::open(&config.data_dir).expect("a directory");
+        let disk = DirDisk::open(&config.node.data_dir).expect("a directory");
         self.compare_store(Arc::new(disk), "a snapshot").await;
         Ok(())
     }

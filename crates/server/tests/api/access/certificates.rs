@@ -100,20 +100,20 @@ async fn start(settings: Settings, authority: &Authority) -> One {
     tls.revocation_list = settings.has_crl.then(|| authority.revocation_list());
     tls.allowed_hostnames
         .extend(settings.restricts_hosts.then(|| ALLOWED_HOST.to_owned()));
-    let mut options = crate::zookeeper::options();
-    options.zookeeper_ports.push(ZooKeeperPort::new(any, true));
-    options.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always;
-    options.zookeeper.credentials.super_digest = Some(digest(SUPER));
-    options.consul_ports = [false, true].map(|tls| ConsulPort::new(any, tls)).into();
-    let one = One::start_with_options(options, |config| {
+    let one = One::start_with(|config| {
+        crate::zookeeper::enable(config);
+        config.zookeeper_ports.push(ZooKeeperPort::new(any, true));
+        config.zookeeper.credentials.are_required = quorate_zookeeper::Required::Always;
+        config.zookeeper.credentials.super_digest = Some(digest(SUPER));
+        config.consul_ports = [false, true].map(|tls| ConsulPort::new(any, tls)).into();
         config.client_tls = Some(Arc::new(Tls::new(tls).expect("usable files")));
-        config.more_ports = vec![Port {
+        config.ports.push(Port {
             address: Address::Tcp(any),
             tls: true,
             serves: Serves::Everything,
-        }];
-        config.auth.bcrypt_cost = 4;
-        config.auth.users_by_certificate = settings.names_users;
+        });
+        config.member.auth.bcrypt_cost = 4;
+        config.member.auth.users_by_certificate = settings.names_users;
     })
     .await;
     let mut zookeeper = Client::connect(one.server.zookeeper_addresses()[0]).await;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use quorate::{Audit, Damage, DamageKind, Index, Repair};
 use quorate_base::NodeId;
 use quorate_member::{Jwt, JwtOptions};
-use quorate_server::{ConsulPort, Server};
+use quorate_server::{ConsulPort, Port, Server};
 use tonic::transport::Channel;
 
 use super::network::Network;
@@ -88,18 +88,16 @@ impl Cluster {
         let (id, any) = (member as u64 + 1, SocketAddr::from(([127, 0, 0, 1], 0)));
         let data = self.scratch.0.join(format!("n{id}"));
         let mut config = configure(NodeId(id), 77, members(&[(1, 1), (2, 2), (3, 3)]), data);
-        config.transport = Some(self.network.listen(peer_address(member)));
-        config.listen_clients = vec![any];
-        config.auth.bcrypt_cost = 4;
-        config.auth.token_ttl = Duration::from_secs(86_400);
-        config.auth.jwt = self.jwt.clone();
-        let mut options = crate::zookeeper::options();
-        options.zookeeper.credentials.super_digest = Some(super::zookeeper::digest(SUPER));
-        options.consul_ports = vec![ConsulPort::new(any, false)];
-        options.repair.store_limit = 1000;
-        let server = quorate_server::start_with(config, options)
-            .await
-            .expect("the server starts");
+        config.node.transport = Some(self.network.listen(peer_address(member)));
+        config.ports = vec![Port::plain(any)];
+        config.member.auth.bcrypt_cost = 4;
+        config.member.auth.token_ttl = Duration::from_secs(86_400);
+        config.member.auth.jwt = self.jwt.clone();
+        crate::zookeeper::enable(&mut config);
+        config.zookeeper.credentials.super_digest = Some(super::zookeeper::digest(SUPER));
+        config.consul_ports = vec![ConsulPort::new(any, false)];
+        config.member.repair.store_limit = 1000;
+        let server = quorate_server::start(config).await.expect("the server starts");
         self.members[member] = Some(Member {
             client: channel(server.addresses()[0]).await,
             consul: channel(server.consul_addresses()[0]).await,

@@ -15,7 +15,9 @@ use crate::support::{Kv, Scratch, channel, http_with, ok, post, put, put_op, sta
 async fn a_password_that_no_leader_has_confirmed_gives_only_diagnostics() {
     let scratch = Scratch::new();
     let mut configs = three_configs(&scratch);
-    configs.iter_mut().for_each(|config| config.auth.bcrypt_cost = 4);
+    configs
+        .iter_mut()
+        .for_each(|config| config.member.auth.bcrypt_cost = 4);
     let mut servers = start_all(configs).await;
     let survivor = servers.pop().expect("a member");
     let (address, consul) = (survivor.addresses()[0], Consul::of(&survivor));

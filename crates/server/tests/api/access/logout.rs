@@ -25,7 +25,7 @@ async fn user_of(server: &Server, token: &str) -> Value {
 
 #[tokio::test]
 async fn a_logout_revokes_one_token_on_all_members() {
-    let three = Three::start_with(|config| config.auth.bcrypt_cost = 4).await;
+    let three = Three::start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     set_up(&three.channels[0]).await;
     let (ended, other) = (
         token(&three.channels[0], "ann").await,
@@ -50,9 +50,9 @@ async fn a_logout_revokes_one_token_on_all_members() {
 #[tokio::test]
 async fn a_member_at_which_the_token_has_expired_revokes_it_on_the_others() {
     let three = Three::start_with(|config| {
-        config.auth.bcrypt_cost = 4;
-        if config.id.0 == 1 {
-            config.auth.token_ttl = Duration::from_nanos(1);
+        config.member.auth.bcrypt_cost = 4;
+        if config.node.id.0 == 1 {
+            config.member.auth.token_ttl = Duration::from_nanos(1);
         }
     })
     .await;
@@ -69,7 +69,7 @@ async fn a_member_at_which_the_token_has_expired_revokes_it_on_the_others() {
 
 #[tokio::test]
 async fn without_a_leader_a_logout_ends_the_token_here_and_reports_the_rest() {
-    let mut three = Three::start_with(|config| config.auth.bcrypt_cost = 4).await;
+    let mut three = Three::start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     set_up(&three.channels[0]).await;
     let replicated = token(&three.channels[0], "ann").await;
     for server in three.servers.drain(1..) {
@@ -102,8 +102,8 @@ async fn the_logout_of_a_jwt_says_that_it_stays_valid() {
         ttl: Duration::from_secs(3600),
     });
     let one = One::start_with(|config| {
-        config.auth.bcrypt_cost = 4;
-        config.auth.jwt = Some(Arc::new(jwt.expect("a key")));
+        config.member.auth.bcrypt_cost = 4;
+        config.member.auth.jwt = Some(Arc::new(jwt.expect("a key")));
     })
     .await;
     set_up(&one.channel).await;

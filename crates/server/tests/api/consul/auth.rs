@@ -5,14 +5,14 @@ use quorate_proto::etcdserverpb::auth_client::AuthClient;
 use serde_json::{Value, json};
 
 use super::client::{Client, base64, op, set};
-use super::{options, start_with, until_blocked};
+use super::{start_with, until_blocked};
 use crate::auth::{revoke, set_up, token, with};
 use crate::support::{One, http_with, in_time, ok};
 use crate::zookeeper::eventually;
 
 /// A server with the keys `a/1`, `a/2` and `b/1`, and a client without a token.
 async fn start() -> (One, Client) {
-    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let (one, consul) = start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     // Tokens are ignored while authentication is off.
     let keys = ["a/1", "a/2", "b/1"].map(|key| set(key, "old"));
     assert_eq!(
@@ -241,7 +241,7 @@ async fn the_history_names_the_client_or_the_session_that_deleted_a_key() {
 
 #[tokio::test]
 async fn a_repeated_renewal_does_not_wait_for_the_store_and_is_still_authorized() {
-    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let (one, consul) = start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     let renew =
         async |client: &Client, id: &str| client.call("PUT", &format!("session/renew/{id}"), "").await;
     let renew_twice = async |client: &Client, id: &str| {

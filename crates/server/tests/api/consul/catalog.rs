@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{options, start, start_with, until_blocked};
+use super::{start, start_with, until_blocked};
 use crate::support::{http_with, post};
 
 #[tokio::test]
@@ -123,9 +123,11 @@ async fn what_is_not_supported_is_refused() {
 
 #[tokio::test]
 async fn a_user_who_may_only_read_changes_no_service_or_check() {
-    let mut options = options();
-    options.consul.check_networks = "127.0.0.1".parse().unwrap();
-    let (one, consul) = start_with(options, |config| config.auth.bcrypt_cost = 4).await;
+    let (one, consul) = start_with(|config| {
+        config.consul.check_networks = "127.0.0.1".parse().unwrap();
+        config.member.auth.bcrypt_cost = 4;
+    })
+    .await;
     crate::support::status_when(&one.server, |now| now.membership.level >= 6).await;
     let definition = json!({
         "HTTP": "http://127.0.0.1:1/", "Method": "GET", "Header": {"Token": ["secret"]},
@@ -183,7 +185,7 @@ async fn a_user_who_may_only_read_changes_no_service_or_check() {
 
 #[tokio::test]
 async fn roles_decide_about_each_service() {
-    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let (one, consul) = start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     let address = one.server.addresses()[0];
     consul
         .register(json!({"Name": "db", "Check": {"TTL": "1h"}}))
@@ -330,7 +332,7 @@ async fn a_check_of_a_host_follows_instances_that_move_one_at_a_time() {
 
 #[tokio::test]
 async fn a_check_of_a_host_leaves_the_node_of_an_instance_once_its_user_may_cover_the_host() {
-    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let (one, consul) = start_with(|config| config.member.auth.bcrypt_cost = 4).await;
     crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
     let consul = consul.with("x-forwarded-for", "127.0.0.1");
     consul
@@ -376,9 +378,10 @@ async fn a_check_of_a_host_leaves_the_node_of_an_instance_once_its_user_may_cove
 
 #[tokio::test]
 async fn localhost_in_a_check_of_a_host_is_the_forwarded_address_or_that_of_its_instances() {
-    let mut options = options();
-    options.consul.check_networks = "127.0.0.1".parse().unwrap();
-    let (one, consul) = start_with(options, |_| {}).await;
+    let (one, consul) = start_with(|config| {
+        config.consul.check_networks = "127.0.0.1".parse().unwrap();
+    })
+    .await;
     crate::support::status_when(&one.server, |now| now.membership.level >= 7).await;
     let check = json!({"Name": "port", "TCP": "localhost:1", "Interval": "1h"}).to_string();
     for (client, address, target) in [

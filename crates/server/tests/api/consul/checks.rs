@@ -3,20 +3,18 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use quorate_server::{Server, ServerOptions};
+use quorate_server::{Server, ServerConfig};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio::task::JoinSet;
 
 use super::client::Client;
-use super::{eventually, options, ready, start_with, three_configs};
+use super::{enable, eventually, ready, start_with, three_configs};
 use crate::support::Scratch;
 
-fn allowing(networks: &str) -> ServerOptions {
-    let mut options = options();
-    options.consul.check_networks = networks.parse().unwrap();
-    options
+fn allowing(networks: &str) -> impl FnOnce(&mut ServerConfig) {
+    move |config| config.consul.check_networks = networks.parse().unwrap()
 }
 
 /// An HTTP server whose paths select a behavior. It ends when it is dropped.
@@ -101,10 +99,7 @@ async fn until_check(consul: &Client, service: &str, status: &str, output: &str)
 
 #[tokio::test]
 async fn probes_are_bounded_and_stay_in_the_networks() {
-    let ((_one, consul), target) = (
-        start_with(allowing("127.0.0.1"), |_| {}).await,
-        Target::start().await,
-    );
+    let ((_one, consul), target) = (start_with(allowing("127.0.0.1")).await, Target::start().await);
     let with = |path, field: &str, value: Value| {
         let mut check = target.check(path);
         check[field] = value;
@@ -157,10 +152,7 @@ async fn probes_are_bounded_and_stay_in_the_networks() {
 
 #[tokio::test]
 async fn passing_checks_write_nothing_but_their_output_is_shown() {
-    let ((one, consul), target) = (
-        start_with(allowing("127.0.0.1"), |_| {}).await,
-        Target::start().await,
-    );
+    let ((one, consul), target) = (start_with(allowing("127.0.0.1")).await, Target::start().await);
     consul
         .register(json!({"Name": "web", "Checks": [target.check("200"), {"TTL": "1h", "Status": "passing"}]}))
         .await;
@@ -191,15 +183,13 @@ async fn make_leader(servers: &[Server], wanted: &Server) {
 async fn a_status_does_not_depend_on_who_leads() {
     let (scratch, target, mut servers) = (Scratch::new(), Target::start().await, Vec::new());
     // The last member cannot reach the target.
-    for (config, networks) in three_configs(&scratch)
+    for (mut config, networks) in three_configs(&scratch)
         .into_iter()
         .zip(["127.0.0.1", "127.0.0.1", ""])
     {
-        servers.push(
-            quorate_server::start_with(config, allowing(networks))
-                .await
-                .unwrap(),
-        );
+        enable(&mut config);
+        allowing(networks)(&mut config);
+        servers.push(quorate_server::start(config).await.unwrap());
     }
     let consul = ready(&servers[0]).await;
     let succeed = async |path: &str, body: Value| {
@@ -224,10 +214,7 @@ async fn a_status_does_not_depend_on_who_leads() {
 
 #[tokio::test]
 async fn a_grpc_check_asks_the_health_service() {
-    let ((one, consul), other) = (
-        start_with(allowing("127.0.0.1"), |_| {}).await,
-        Target::start().await,
-    );
+    let ((one, consul), other) = (start_with(allowing("127.0.0.1")).await, Target::start().await);
     crate::support::status_when(&one.server, |now| now.membership.level >= 6).await;
     for (target, status, output) in [
         (one.address.to_string(), "passing", "success"),
@@ -254,10 +241,7 @@ async fn a_grpc_check_asks_the_health_service() {
 
 #[tokio::test]
 async fn an_instance_that_passes_its_probe_is_not_taken_for_moved() {
-    let ((one, consul), target) = (
-        start_with(allowing("127.0.0.0/8"), |_| {}).await,
-        Target::start().await,
-    );
+    let ((one, consul), target) = (start_with(allowing("127.0.0.0/8")).await, Target::start().await);
     crate::support::status_when(&one.server, |now| now.membership.level >= 6).await;
     for (name, path, nodes) in [
         ("alive", "200", &["127.0.0.2", "127.0.0.3"][..]),

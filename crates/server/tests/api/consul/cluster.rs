@@ -163,10 +163,10 @@ impl Transport for CuttableTransport {
 async fn changes_that_arrive_in_a_snapshot_wake_queries() {
     let (scratch, (cut, is_cut)) = (Scratch::new(), watch::channel(false));
     let mut configs = three_configs(&scratch);
-    let listener = TcpListener::bind(configs[0].listen_peers.remove(0)).unwrap();
+    let listener = TcpListener::bind(configs[0].node.listen_peers.remove(0)).unwrap();
     let tcp = TcpTransport::new(vec![listener], Duration::from_secs(60)).unwrap();
-    configs[0].transport = Some(Arc::new(CuttableTransport { tcp, is_cut }));
-    let id = configs[0].id;
+    configs[0].node.transport = Some(Arc::new(CuttableTransport { tcp, is_cut }));
+    let id = configs[0].node.id;
     let mut others = start_all(configs).await;
     let behind = others.remove(
         others
@@ -217,7 +217,8 @@ async fn only_a_session_without_a_ttl_ends_with_its_node() {
     let scratch = Scratch::new();
     let mut configs = three_configs(&scratch);
     for config in &mut configs {
-        (config.heartbeat, config.election) = (Duration::from_millis(50), Duration::from_millis(500));
+        config.node.heartbeat = Duration::from_millis(50);
+        config.set_election_timeout(Duration::from_millis(500));
     }
     let mut servers = start_all(configs).await;
     let (lost, survivor) = (Client::of(&servers[0]), Client::of(&servers[1]));

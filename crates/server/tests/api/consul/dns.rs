@@ -3,7 +3,7 @@
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use quorate_server::ServerOptions;
+use quorate_server::ServerConfig;
 use serde_json::json;
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
@@ -13,11 +13,9 @@ use tokio::net::{TcpStream, UdpSocket};
 use super::{eventually, ready, start_with, three_configs};
 use crate::support::{Scratch, http_with, in_time};
 
-fn options() -> ServerOptions {
-    let mut options = super::options();
-    options.dns_ports = vec![([127, 0, 0, 1], 0).into()];
-    options.consul.dns_max_stale = Some(Duration::from_millis(100));
-    options
+fn enable(config: &mut ServerConfig) {
+    config.dns_ports = vec![([127, 0, 0, 1], 0).into()];
+    config.consul.dns_max_stale = Some(Duration::from_millis(100));
 }
 
 fn query(name: &str, kind: TYPE) -> Vec<u8> {
@@ -77,9 +75,12 @@ fn summary(response: &[u8]) -> String {
 
 #[tokio::test]
 async fn names_resolve_to_the_instances_that_are_not_critical() {
-    let mut options = options();
-    options.consul.dns_anonymous = true;
-    let (one, consul) = start_with(options, |config| config.auth.bcrypt_cost = 4).await;
+    let (one, consul) = start_with(|config| {
+        enable(config);
+        config.consul.dns_anonymous = true;
+        config.member.auth.bcrypt_cost = 4;
+    })
+    .await;
     for (address, tag, status) in [
         ("127.0.0.2", "v1.2", "passing"),
         ("127.0.0.3", "b", "warning"),
@@ -138,7 +139,7 @@ async fn names_resolve_to_the_instances_that_are_not_critical() {
 
 #[tokio::test]
 async fn a_malformed_additional_record_is_ignored() {
-    let (one, consul) = start_with(options(), |_| {}).await;
+    let (one, consul) = start_with(enable).await;
     consul
         .register(json!({"Name": "web", "Address": "127.0.0.2"}))
         .await;
@@ -153,7 +154,7 @@ async fn a_malformed_additional_record_is_ignored() {
 
 #[tokio::test]
 async fn a_truncated_answer_is_complete_over_tcp() {
-    let (one, consul) = start_with(options(), |_| {}).await;
+    let (one, consul) = start_with(enable).await;
     for n in 0..400 {
         consul
             .register(json!({"Name": "web", "Address": Ipv4Addr::from(0x7f00_0002 + n)}))
@@ -181,9 +182,9 @@ async fn a_truncated_answer_is_complete_over_tcp() {
 async fn a_member_that_cannot_know_does_not_deny_a_service() {
     let scratch = Scratch::new();
     let mut configs = three_configs(&scratch);
-    let first = quorate_server::start_with(configs.remove(0), options())
-        .await
-        .unwrap();
+    super::enable(&mut configs[0]);
+    enable(&mut configs[0]);
+    let first = quorate_server::start(configs.remove(0)).await.unwrap();
     let answer =
         async || summary(&udp(first.dns_addresses()[0], &query("web.service.consul", TYPE::A)).await);
     assert_eq!(answer().await, "ServerFailure");
@@ -198,9 +199,11 @@ async fn a_member_that_cannot_know_does_not_deny_a_service() {
 
 #[tokio::test]
 async fn aliases_both_families_and_any_type_are_served_in_the_domain() {
-    let mut options = options();
-    options.consul.domain = "sd.test.".parse().unwrap();
-    let (one, consul) = start_with(options, |_| {}).await;
+    let (one, consul) = start_with(|config| {
+        enable(config);
+        config.consul.domain = "sd.test.".parse().unwrap();
+    })
+    .await;
     let tagged = json!({"lan_ipv6": {"Address": "::1"}});
     consul
         .register(json!({"Name": "a", "Address": "127.0.0.2", "TaggedAddresses": tagged}))
@@ -250,7 +253,11 @@ async fn aliases_both_families_and_any_type_are_served_in_the_domain() {
 
 #[tokio::test]
 async fn services_are_refused_while_authentication_is_enabled() {
-    let (one, consul) = start_with(options(), |config| config.auth.bcrypt_cost = 4).await;
+    let (one, consul) = start_with(|config| {
+        enable(config);
+        config.member.auth.bcrypt_cost = 4;
+    })
+    .await;
     consul
         .register(json!({"Name": "web", "Address": "127.0.0.2"}))
         .await;

@@ -10,7 +10,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use super::client::{Client, MAX_VALUE, base64, op, set};
-use super::{options, start, start_with, until_blocked};
+use super::{start, start_with, until_blocked};
 use crate::malformed::send_with_bad_trailer;
 use crate::memory::{NEVER, metric_when};
 use crate::slow_clients::stall_until_one_is_ended;
@@ -18,9 +18,10 @@ use crate::support::{One, get, in_time, ok};
 use crate::zookeeper::limits::all_released;
 
 async fn start_small(stall_timeout: Duration) -> (One, Client) {
-    let mut options = options();
-    (options.memory_limit, options.stall_timeout) = (Some(MemoryLimit::MIN), stall_timeout);
-    start_with(options, |_| {}).await
+    start_with(|config| {
+        (config.member.memory_limit, config.member.stall_timeout) = (Some(MemoryLimit::MIN), stall_timeout);
+    })
+    .await
 }
 
 async fn revision(one: &One) -> i64 {
@@ -293,9 +294,11 @@ async fn blocked_queries_keep_no_memory_for_their_bodies() {
 #[tokio::test]
 async fn a_write_waits_for_the_memory_of_its_reads_without_blocking_others() {
     // The large lane has 24 MiB. A transaction needs 16 of them to begin, and 10 for its response.
-    let mut options = options();
-    (options.memory_limit, options.stall_timeout) = (Some(MemoryLimit::new(320 << 20).unwrap()), NEVER);
-    let (one, consul) = start_with(options, |_| {}).await;
+    let (one, consul) = start_with(|config| {
+        (config.member.memory_limit, config.member.stall_timeout) =
+            (Some(MemoryLimit::new(320 << 20).unwrap()), NEVER);
+    })
+    .await;
     for n in 0..15 {
         assert!(consul.put(&format!("kv/big/{n:02}"), vec![n; MAX_VALUE]).await);
     }

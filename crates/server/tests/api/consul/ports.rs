@@ -10,7 +10,7 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-use super::{options, start, start_with};
+use super::{start, start_with};
 use crate::gateway::metric;
 use crate::support::{Kv, One, Scratch, channel, configure, get, http, in_time, members};
 use crate::zookeeper::ports::certificates;
@@ -27,10 +27,9 @@ async fn there_is_no_port_and_no_metric_by_default() {
 async fn a_port_in_use_or_without_a_certificate_stops_the_start() {
     let (scratch, taken) = (Scratch::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     for (tls, why) in [(false, "in use"), (true, "no TLS certificate")] {
-        let mut options = options();
-        options.consul_ports = vec![ConsulPort::new(taken.local_addr().unwrap(), tls)];
-        let config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
-        let error = quorate_server::start_with(config, options).await.unwrap_err();
+        let mut config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
+        config.consul_ports = vec![ConsulPort::new(taken.local_addr().unwrap(), tls)];
+        let error = quorate_server::start(config).await.unwrap_err();
         assert!(
             matches!(error, ServeError::Listen { .. }) && error.to_string().contains(why),
             "{error}"
@@ -96,9 +95,10 @@ async fn discovery_is_refused_and_responses_are_counted_by_class() {
 
 #[tokio::test]
 async fn the_datacenter_has_the_configured_name() {
-    let mut options = options();
-    options.consul.datacenter = "east".to_owned();
-    let (_one, consul) = start_with(options, |_| {}).await;
+    let (_one, consul) = start_with(|config| {
+        config.consul.datacenter = "east".to_owned();
+    })
+    .await;
     assert_eq!(consul.get("catalog/datacenters").await.json(), json!(["east"]));
     let config = &consul.get("agent/self").await.json()["Config"];
     assert_eq!(
@@ -115,7 +115,7 @@ async fn the_datacenter_has_the_configured_name() {
 #[tokio::test]
 async fn web_pages_need_an_allowed_origin_or_a_known_host() {
     const ALLOWED: &str = "https://app.example";
-    let (_one, consul) = start_with(options(), |config| {
+    let (_one, consul) = start_with(|config| {
         config.cors = vec![ALLOWED.to_owned()];
         config.host_whitelist = vec!["consul.example".to_owned()];
     })
@@ -175,11 +175,13 @@ async fn web_pages_need_an_allowed_origin_or_a_known_host() {
 async fn an_https_port_needs_tls_and_a_trusted_certificate() {
     let (scratch, other) = (Scratch::new(), Scratch::new());
     let [server, ann] = certificates(&scratch.0, ["server", "ann"]);
-    let mut options = options();
-    options
-        .consul_ports
-        .push(ConsulPort::new(([127, 0, 0, 1], 0).into(), true));
-    let (one, consul) = start_with(options, |config| config.client_tls = Some(Arc::new(server))).await;
+    let (one, consul) = start_with(|config| {
+        config
+            .consul_ports
+            .push(ConsulPort::new(([127, 0, 0, 1], 0).into(), true));
+        config.client_tls = Some(Arc::new(server));
+    })
+    .await;
     let dial = async || {
         TcpStream::connect(one.server.consul_addresses()[1])
             .await

@@ -4,7 +4,7 @@ use quorate_proto::etcdserverpb as pb;
 use serde_json::json;
 use tonic::Code;
 
-use super::{options, start, start_with};
+use super::{start, start_with};
 use crate::support::{deletion, get, ok, put, refused, with_lease};
 use crate::zookeeper::{self, client as zk};
 
@@ -39,9 +39,7 @@ async fn etcd_clients_cannot_change_the_rows() {
 #[tokio::test]
 async fn consul_and_zookeeper_clients_can_come_in_either_order() {
     for consul_is_first in [true, false] {
-        let mut both = zookeeper::options();
-        both.consul_ports = options().consul_ports;
-        let (one, consul) = start_with(both, |_| {}).await;
+        let (one, consul) = start_with(zookeeper::enable).await;
         let lock = async || {
             let session = consul.session(json!({"Behavior": "delete"})).await;
             assert!(consul.acquire("a", &session).await);

@@ -86,15 +86,17 @@ impl Pair {
 
     async fn start(&self, mut config: ServerConfig, peer_port: u16) -> Server {
         let any = SocketAddr::from(([127, 0, 0, 1], 0));
-        config.listen_peers = vec![([127, 0, 0, 1], peer_port).into()];
-        config.listen_clients = vec![any];
+        config.node.listen_peers = vec![([127, 0, 0, 1], peer_port).into()];
+        config.ports = vec![Port::plain(any)];
         let port = |serves| Port {
             address: Address::Tcp(any),
             tls: false,
             serves,
         };
-        config.more_ports = [Serves::Grpc, Serves::Http, Serves::Metrics].map(port).into();
-        config.auth.bcrypt_cost = 4;
+        config
+            .ports
+            .extend([Serves::Grpc, Serves::Http, Serves::Metrics].map(port));
+        config.member.auth.bcrypt_cost = 4;
         // Signed tokens stay valid across restarts.
         let jwt = Jwt::new(&JwtOptions {
             method: "HS256".into(),
@@ -102,12 +104,10 @@ impl Pair {
             private_key: Some(self.scratch.0.join("key")),
             ttl: Duration::from_secs(3600),
         });
-        config.auth.jwt = Some(Arc::new(jwt.expect("a key")));
-        let mut options = crate::zookeeper::options();
-        options.consul_ports = vec![ConsulPort::new(any, false)];
-        quorate_server::start_with(config, options)
-            .await
-            .expect("the server starts")
+        config.member.auth.jwt = Some(Arc::new(jwt.expect("a key")));
+        crate::zookeeper::enable(&mut config);
+        config.consul_ports = vec![ConsulPort::new(any, false)];
+        quorate_server::start(config).await.expect("the server starts")
     }
 
     /// Writes, in this order: the secret, the second member, a large value, and the users.
@@ -141,7 +141,7 @@ impl Pair {
             known.collect(),
             self.scratch.0.join("second"),
         );
-        (config.name, config.join) = ("second".into(), true);
+        (config.node.name, config.node.join) = ("second".into(), true);
         Joiner { config, added_at }
     }
 

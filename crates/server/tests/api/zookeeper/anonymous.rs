@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use quorate_proto::etcdserverpb as pb;
-use quorate_server::ServerOptions;
+use quorate_server::ServerConfig;
 
 use super::client::*;
-use super::{address, options};
+use super::start_with;
 use crate::access::zookeeper::{authenticate, digest};
 use crate::auth::{set_up, token, with};
 use crate::support::{One, http_with, ok};
@@ -15,10 +15,13 @@ const SUPER: &str = "super:secret";
 const SESSION_CLOSED_REQUIRE_AUTH: i32 = -124;
 
 /// A member without authentication, and a session of the superuser, which has created `/config`.
-async fn start(mut options: ServerOptions) -> (One, SocketAddr, Client) {
-    options.zookeeper.credentials.super_digest = Some(digest(SUPER));
-    let one = One::start_with_options(options, |config| config.auth.bcrypt_cost = 4).await;
-    let address = address(&one.server);
+async fn start(adjust: impl FnOnce(&mut ServerConfig)) -> (One, SocketAddr, Client) {
+    let (one, address) = start_with(|config| {
+        config.zookeeper.credentials.super_digest = Some(digest(SUPER));
+        config.member.auth.bcrypt_cost = 4;
+        adjust(config);
+    })
+    .await;
     let mut verified = Client::connect(address).await;
     verified.ok(authenticate(SUPER)).await;
     verified.ok(create("/config", "old", PERSISTENT)).await;
@@ -27,7 +30,7 @@ async fn start(mut options: ServerOptions) -> (One, SocketAddr, Client) {
 
 #[tokio::test]
 async fn anonymous_clients_are_refused_while_authentication_is_enabled() {
-    let (one, address, mut verified) = start(options()).await;
+    let (one, address, mut verified) = start(|_| {}).await;
     set_up(&one.channel).await;
     let delete = Record::request(2).string("/config").int(-1);
     for request in [get_data("/config", false), delete] {
@@ -56,7 +59,7 @@ async fn anonymous_clients_are_refused_while_authentication_is_enabled() {
 
 #[tokio::test]
 async fn enabling_authentication_ends_anonymous_connections_and_their_watches() {
-    let (one, address, mut verified) = start(options()).await;
+    let (one, address, mut verified) = start(|_| {}).await;
     let mut watcher = Client::connect(address).await;
     watcher.ok(get_data("/config", true)).await;
     verified.ok(get_data("/config", true)).await;
@@ -87,7 +90,7 @@ async fn is_listed(address: SocketAddr, client: &Client) -> [bool; 3] {
 
 #[tokio::test]
 async fn words_reveal_no_clients_or_sessions_while_authentication_is_enabled() {
-    let (one, address, verified) = start(options()).await;
+    let (one, address, verified) = start(|_| {}).await;
     assert_eq!(is_listed(address, &verified).await, [true; 3]);
     set_up(&one.channel).await;
     assert_eq!(is_listed(address, &verified).await, [false; 3]);
@@ -97,9 +100,8 @@ async fn words_reveal_no_clients_or_sessions_while_authentication_is_enabled() {
 
 #[tokio::test]
 async fn a_setting_keeps_the_port_open() {
-    let mut options = options();
-    options.zookeeper.credentials.are_required = quorate_zookeeper::Required::Never;
-    let (one, address, _) = start(options).await;
+    let never = quorate_zookeeper::Required::Never;
+    let (one, address, _) = start(|config| config.zookeeper.credentials.are_required = never).await;
     let mut anonymous = Client::connect(address).await;
     anonymous.ok(create("/own", "", EPHEMERAL)).await;
     set_up(&one.channel).await;

@@ -8,7 +8,7 @@ use quorate_server::MemoryLimit;
 use tokio::io::AsyncWriteExt;
 
 use super::client::*;
-use super::{disconnects, eventually, metric_becomes, options, start_one};
+use super::{disconnects, eventually, metric_becomes, start_with};
 use crate::memory::NEVER;
 use crate::slow_clients::stall_until_one_is_ended;
 use crate::support::{One, http};
@@ -17,9 +17,11 @@ use crate::support::{One, http};
 const LARGE: usize = 1_048_000;
 
 async fn start_small(stall_timeout: Duration) -> (One, SocketAddr) {
-    let mut options = options();
-    (options.memory_limit, options.stall_timeout) = (Some(MemoryLimit::MIN), stall_timeout);
-    start_one(options).await
+    start_with(|config| {
+        config.member.memory_limit = Some(MemoryLimit::MIN);
+        config.member.stall_timeout = stall_timeout;
+    })
+    .await
 }
 
 /// The bytes in use in one pool of the memory budget.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde_json::{Value, json};
 
 use super::client::*;
-use super::{disconnects, eventually, metric_becomes, options, start_one};
+use super::{disconnects, eventually, metric_becomes, start_one};
 use crate::support::post;
 
 /// The lines of a response, each of which must have a name and a value.
@@ -21,7 +21,7 @@ fn fields<'a>(text: &'a str, separator: &str) -> BTreeMap<&'a str, &'a str> {
 
 #[tokio::test]
 async fn words_and_metrics_report_the_state() {
-    let (one, address) = start_one(options()).await;
+    let (one, address) = start_one().await;
     let (mut writer, mut watcher) = (Client::connect(address).await, Client::connect(address).await);
     writer.ok(create("/a", "", PERSISTENT)).await;
     writer.ok(create("/b", "", EPHEMERAL)).await;
@@ -139,7 +139,7 @@ async fn words_and_metrics_report_the_state() {
 
 #[tokio::test]
 async fn top_shows_errors_counts_and_watches() {
-    let (one, address) = start_one(options()).await;
+    let (one, address) = start_one().await;
     let mut client = Client::connect(address).await;
     client
         .ok(create_for(("ip", "127.0.0.2"), "/locked", "", PERSISTENT))
@@ -174,7 +174,7 @@ async fn top_shows_errors_counts_and_watches() {
 
 #[tokio::test]
 async fn the_history_names_the_client_or_the_session_that_deleted_a_node() {
-    let (one, address) = start_one(options()).await;
+    let (one, address) = start_one().await;
     let mut client = Client::connect(address).await;
     client.ok(create("/a", "", PERSISTENT)).await;
     client.ok(create("/b", "", EPHEMERAL)).await;

@@ -14,7 +14,7 @@ use rcgen::{
 use tokio::io::AsyncWriteExt;
 
 use super::client::*;
-use super::options;
+use super::start_with;
 use crate::support::{One, Scratch, configure, http, in_time, members};
 
 #[tokio::test]
@@ -29,10 +29,9 @@ async fn there_is_no_port_and_no_metric_by_default() {
 async fn a_port_in_use_or_without_a_certificate_stops_the_start() {
     let (scratch, taken) = (Scratch::new(), TcpListener::bind("127.0.0.1:0").unwrap());
     for (tls, why) in [(false, "in use"), (true, "no TLS certificate")] {
-        let mut options = options();
-        options.zookeeper_ports = vec![ZooKeeperPort::new(taken.local_addr().unwrap(), tls)];
-        let config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
-        let error = quorate_server::start_with(config, options).await.unwrap_err();
+        let mut config = configure(NodeId(7), 77, members(&[(7, 0)]), scratch.0.join("data"));
+        config.zookeeper_ports = vec![ZooKeeperPort::new(taken.local_addr().unwrap(), tls)];
+        let error = quorate_server::start(config).await.unwrap_err();
         assert!(
             matches!(error, ServeError::Listen { .. }) && error.to_string().contains(why),
             "{error}"
@@ -91,9 +90,11 @@ async fn a_flawed_certificate_has_its_subject_as_identity() {
             params.custom_extensions = vec![CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]); 2];
         }
     });
-    let mut options = options();
-    options.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), true)];
-    let one = One::start_with_options(options, |config| config.client_tls = Some(Arc::new(server))).await;
+    let (one, _) = start_with(|config| {
+        config.zookeeper_ports = vec![ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), true)];
+        config.client_tls = Some(Arc::new(server));
+    })
+    .await;
     let stream = dial(one.server.zookeeper_addresses()[0]).await;
     let stream = in_time(ann.connect("127.0.0.1", stream)).await.unwrap();
     let mut ann = Client::handshake(stream, Session::new(LONG_TIMEOUT_MS))
@@ -113,11 +114,13 @@ async fn a_flawed_certificate_has_its_subject_as_identity() {
 async fn tls_clients_have_their_subject_as_identity_and_each_port_has_one_scheme() {
     let scratch = Scratch::new();
     let [server, ann, bob] = certificates(&scratch.0, ["server", "ann", "bob"]);
-    let mut options = options();
-    options
-        .zookeeper_ports
-        .push(ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), true));
-    let one = One::start_with_options(options, |config| config.client_tls = Some(Arc::new(server))).await;
+    let (one, _) = start_with(|config| {
+        config
+            .zookeeper_ports
+            .push(ZooKeeperPort::new(([127, 0, 0, 1], 0).into(), true));
+        config.client_tls = Some(Arc::new(server));
+    })
+    .await;
     let &[plain, secure] = one.server.zookeeper_addresses() else {
         panic!("two ports")
     };

@@ -3,12 +3,11 @@
 use futures_util::future::join_all;
 
 use super::client::*;
-use super::{address, disconnects, metric_becomes, options, start_one};
-use crate::support::One;
+use super::{address, disconnects, metric_becomes, start_one, start_with};
 
 #[tokio::test]
 async fn pipelined_reads_see_the_earlier_writes_and_no_later_one() {
-    let (_one, address) = start_one(options()).await;
+    let (_one, address) = start_one().await;
     let mut client = Client::connect(address).await;
     assert_eq!(client.call(get_data("/a", false)).await.error, NO_NODE);
     assert_eq!(client.ok(create("/a", "", PERSISTENT)).await.string(), "/a");
@@ -23,7 +22,7 @@ async fn pipelined_reads_see_the_earlier_writes_and_no_later_one() {
 
 #[tokio::test]
 async fn a_watch_fires_once_and_before_a_reply_shows_the_change() {
-    let (_one, address) = start_one(options()).await;
+    let (_one, address) = start_one().await;
     let (mut writer, mut watcher) = (Client::connect(address).await, Client::connect(address).await);
     writer.ok(create("/a", "0", PERSISTENT)).await;
     watcher.ok(get_data("/a", true)).await;
@@ -35,7 +34,7 @@ async fn a_watch_fires_once_and_before_a_reply_shows_the_change() {
 
 #[tokio::test]
 async fn closing_a_session_deletes_its_ephemeral_nodes() {
-    let (_one, address) = start_one(options()).await;
+    let (_one, address) = start_one().await;
     let (mut owner, mut watcher) = (Client::connect(address).await, Client::connect(address).await);
     owner.ok(create("/lock", "", EPHEMERAL)).await;
     watcher.ok(exists("/lock", true)).await;
@@ -47,7 +46,7 @@ async fn closing_a_session_deletes_its_ephemeral_nodes() {
 
 #[tokio::test]
 async fn a_silent_session_expires() {
-    let (one, address) = start_one(options()).await;
+    let (one, address) = start_one().await;
     let (mut owner, mut watcher) = (Client::connect(address).await, Client::connect(address).await);
     owner.ok(create("/lock", "", EPHEMERAL)).await;
     watcher.ok(exists("/lock", true)).await;
@@ -71,7 +70,7 @@ async fn a_silent_session_expires() {
 
 #[tokio::test]
 async fn a_wrong_password_or_a_future_zxid_is_refused() {
-    let (one, address) = start_one(options()).await;
+    let (one, address) = start_one().await;
     let mut owner = Client::connect(address).await;
     let wrong = Session {
         password: vec![1; 16].into(),
@@ -91,7 +90,7 @@ async fn a_wrong_password_or_a_future_zxid_is_refused() {
 async fn six_client_threads_keep_the_order_of_replies_and_notifications() {
     const CLIENTS: usize = 12;
     const ROUNDS: usize = 40;
-    let one = One::start_with_options(options(), |config| config.client_threads = 6).await;
+    let (one, _) = start_with(|config| config.client_threads = 6).await;
     let mut clients = join_all((0..CLIENTS).map(|_| Client::connect(address(&one.server)))).await;
     clients[0].ok(create("/shared", "", PERSISTENT)).await;
     let run = async |(id, client): (usize, &mut Client)| {
