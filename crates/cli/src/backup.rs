@@ -9,8 +9,8 @@ mod status;
 
 use chrono::SecondsFormat;
 use clap::{Args, Subcommand};
-use quorate_server::backup::Bump;
-use quorate_server::backup::archive::{Archive, Moment, MomentError, Proof, Recovery};
+use quorate_backup::Bump;
+use quorate_backup::archive::{Archive, Moment, MomentError, Proof, Recovery};
 
 use crate::args::{Output, values};
 use crate::client::Failure;
@@ -235,7 +235,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         return Ok(());
     }
     quorate_dir::operation::reservation::mark(&args.member.data_dir())?;
-    if args.moment.at.is_none() && config_of(&args.member)?.members.len() > 1 {
+    if args.moment.at.is_none() && config_of(&args.member)?.node.members.len() > 1 {
         return Err(Failure::usage(
             "--at is required for a multi-member cluster, so that all members restore the same state \
              ('quorate backup status' shows the latest revision)",
@@ -247,7 +247,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let recovery = fetch(&args.moment, &archive, &scratch, !args.skip_hash_check).await?;
     let bump = match args.bump.bump_revision {
         Some(_) => args.bump.into(),
-        None => bump::above_archive(&archive, recovery.first_revision, config.members.len()).await?,
+        None => bump::above_archive(&archive, recovery.first_revision, config.node.members.len()).await?,
     };
     let (made, proof) = recovery.restore(&config, bump).map_err(refused)?;
     eprint!("{}", describe_proof(&proof));

@@ -8,7 +8,7 @@ use std::path::Path;
 use quorate::StartError;
 use quorate::recover::{RecoverError, Recovered, Recovery, Remains, witness_to_retire};
 use quorate::rejoin::{Cause, REPLACED};
-use quorate_server::backup::{Bump, recover_and_bump};
+use quorate_backup::{Bump, recover_and_bump};
 
 use crate::admin::doctor::paragraph;
 use crate::args::RecoverArgs;
@@ -21,7 +21,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     // The recovery verifies the store itself, but an operator should learn of damage before deciding.
     let found = match args.confirm {
         Some(_) => inspect(dir),
-        None => quorate_server::recover::verify(dir),
+        None => quorate_member::recover::verify(dir),
     };
     let (remains, revision) = found.map_err(|error| failed(dir, &error))?;
     output::print(shown(dir, &remains, revision, args.keep_members).as_bytes());
@@ -37,7 +37,7 @@ pub fn run(args: &RecoverArgs) -> Result<(), Failure> {
     };
     let recovery = Recovery::of(confirmed).keep_members(args.keep_members);
     let recovered = if bump == Bump::default() {
-        quorate_server::recover::recover_with(dir, recovery).map(|recovered| (recovered, None))
+        quorate_member::recover::recover_with(dir, recovery).map(|recovered| (recovered, None))
     } else {
         recover_and_bump(dir, recovery, bump).map(|(recovered, revision)| (recovered, Some(revision)))
     };
@@ -75,7 +75,7 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
         .filter(|(id, _)| **id != remains.id)
         .map(|(id, member)| format!("{:x} ({})", id.0, member.name))
         .collect();
-    let recovered = quorate_server::recover::recover(dir, remains.cluster).map_err(refused)?;
+    let recovered = quorate_member::recover::recover(dir, remains.cluster).map_err(refused)?;
     tracing::warn!(
         last_entry = %remains.last_log,
         never_known_as_committed = remains.uncommitted(),
@@ -99,7 +99,7 @@ pub fn force(dir: &Path) -> Result<(), Failure> {
 
 /// Reads the whole store only after a failure, for an error that names the remedy if damage is the reason.
 fn inspect(dir: &Path) -> Result<(Remains, i64), RecoverError> {
-    quorate_server::recover::inspect(dir).or_else(|_| quorate_server::recover::verify(dir))
+    quorate_member::recover::inspect(dir).or_else(|_| quorate_member::recover::verify(dir))
 }
 
 fn failed(dir: &Path, error: &RecoverError) -> Failure {

@@ -13,10 +13,10 @@ use clap::Args;
 use quorate::files::STORE_FILES;
 use quorate::recover::{self, Recovery, witness_to_retire};
 use quorate::salvage::{self, Report, SET_ASIDE, SalvageError, Salvaged};
+use quorate_backup::{Bump, recover_and_bump};
 use quorate_dir::DirError;
 use quorate_dir::layout::Layout;
 use quorate_kv::StoreLoss;
-use quorate_server::backup::{Bump, recover_and_bump};
 
 use crate::admin::doctor;
 use crate::args::cluster_id;

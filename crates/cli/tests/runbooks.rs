@@ -233,7 +233,7 @@ async fn a_cluster_that_etcdutl_has_restored_is_served_with_its_ids() {
     for server in &mut servers {
         server.wait_until_led().await;
         assert_eq!(value(server).await, "kept");
-        let id = quorate_server::ids::member_id(&[format!("unix://{}:1", server.name)], "restored");
+        let id = quorate_member::ids::member_id(&[format!("unix://{}:1", server.name)], "restored");
         let header = wait_for("a status", async || server.status().await?.header).await;
         assert_eq!(header.member_id, id.0);
     }

@@ -14,8 +14,8 @@ use quorate_admin::Blob;
 use quorate_admin::history::{
     DetailedPreview, DetailedPreviewRequest, KeysRequest, PreviewRequest, RevertRequest, Reverted,
 };
+use quorate_backup::archive::Moment;
 use quorate_member::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
-use quorate_server::backup::archive::Moment;
 
 use super::history::Source;
 use super::keyspace::Choice;

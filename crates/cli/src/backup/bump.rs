@@ -3,8 +3,8 @@
 //! After an earlier restore or recovery, clients have seen revisions that the usual amount would give out again. The
 //! archive's other timelines show that.
 
-use quorate_server::backup::Bump;
-use quorate_server::backup::archive::{Archive, ArchiveError, Timeline, readable_timelines};
+use quorate_backup::Bump;
+use quorate_backup::archive::{Archive, ArchiveError, Timeline, readable_timelines};
 
 use crate::client::Failure;
 

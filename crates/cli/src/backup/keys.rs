@@ -4,8 +4,8 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use clap::builder::{OsStringValueParser, TypedValueParser};
-use quorate_server::backup::archive::Archive;
-use quorate_server::backup::encryption::Keys;
+use quorate_backup::archive::Archive;
+use quorate_backup::encryption::Keys;
 
 use super::refused;
 use crate::client::Failure;

@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate::DirDisk;
+use quorate_backup::archive::{Archive, Moment, Observer, Proof, Recovery, next_saved_revision};
+use quorate_backup::{Bump, NodeConfigSource};
 use quorate_kv::{Kv, Options};
-use quorate_server::backup::archive::{Archive, Moment, Observer, Proof, Recovery, next_saved_revision};
-use quorate_server::backup::{Bump, NodeConfigSource};
 
 use super::{describe_proof, not_fetched, refused, report_choice};
 use crate::client::Failure;

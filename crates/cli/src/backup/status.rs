@@ -3,7 +3,7 @@
 use std::fmt::Write;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use quorate_server::backup::archive::{
+use quorate_backup::archive::{
     Gap, Parent, Saved, Span, Timeline, cause_names, delete_timeline, describe_gap, describe_parent,
     readable_timelines, timelines,
 };

@@ -2,12 +2,12 @@
 
 use std::path::{Path, PathBuf};
 
+use quorate_backup::{Bump, Snapshot};
 use quorate_dir::DirError;
 use quorate_dir::layout::exists;
 use quorate_dir::names::{CONVERTED, MEMBER, NODE};
 use quorate_dir::operation::conversion;
 use quorate_server::ServerConfig;
-use quorate_server::backup::{Bump, Snapshot};
 
 use crate::flags::Values;
 
@@ -30,7 +30,7 @@ pub fn begin(dir: &Path, values: &Values) -> Result<(), DirError> {
     let restored = conversion::run(dir, |target| {
         let mut config = ServerConfig::new(id, cluster, members, target);
         // etcd does not record the token. The ids that it has computed from it are kept.
-        config.token = Some(values.get("initial-cluster-token").to_owned());
+        config.node.token = Some(values.get("initial-cluster-token").to_owned());
         source.restore(&config, Bump::default()).map_err(failed)
     });
     let revision = restored?.revision;

@@ -14,8 +14,8 @@ pub fn how_to_take_over(dir: &Path, values: &Values, settings: &Settings) -> Str
     let mut made = dir.as_os_str().to_owned();
     made.push(".quorate");
     let made = shell_word(&Path::new(&made).display().to_string());
-    let members = settings.members.values().flat_map(|member| {
-        let urls = member.peer_urls.iter();
+    let members = settings.server.node.members.values().flat_map(|member| {
+        let urls = member.addresses.iter().map(|at| quorate_member::peer_url(at));
         urls.map(|url| format!("{}={url}", member.name))
     });
     let mut members: Vec<String> = members.collect();
@@ -24,7 +24,7 @@ pub fn how_to_take_over(dir: &Path, values: &Values, settings: &Settings) -> Str
         "To import it, run this command and then start the server with --data-dir {made}\n  \
          quorate import --from-etcd {} --data-dir {made} --name {} --initial-cluster {}",
         shell_word(&dir.display().to_string()),
-        shell_word(&settings.name),
+        shell_word(&settings.server.node.name),
         shell_word(&members.join(",")),
     );
     let has_log = dir.join(MEMBER).join("wal").is_dir();
@@ -33,7 +33,7 @@ pub fn how_to_take_over(dir: &Path, values: &Values, settings: &Settings) -> Str
             let _ = write!(text, " --{flag} {}", shell_word(values.get(flag)));
         }
     }
-    if settings.members.len() > 1 {
+    if settings.server.node.members.len() > 1 {
         text += "\n\
          Import every member from a copy of this same directory, because the logs of different etcd \
          members may end at different entries";

@@ -8,7 +8,7 @@ use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_server::backup::archive::{Archive, Place, redact, timelines_of_cluster};
+use quorate_backup::archive::{Archive, Place, redact, timelines_of_cluster};
 
 use crate::flags::Values;
 use crate::output::shell_word;
@@ -49,13 +49,17 @@ enum Refusal {
 /// Why an initial member without data must not bootstrap a cluster, if the backup says so.
 pub(super) async fn check(settings: &Settings, values: &Values) -> Option<String> {
     let backup = settings
+        .server
         .backup
         .as_ref()
         .filter(|_| values.is_true("refuse-empty-start"))?;
     let url = values.get("backup-to");
-    let (data_dir, is_strict) = (settings.data_dir.clone(), values.is_set("refuse-empty-start"));
+    let (data_dir, is_strict) = (
+        settings.server.node.data_dir.clone(),
+        values.is_set("refuse-empty-start"),
+    );
     let is_new = move |path: &Path| is_new(path, &data_dir, is_strict);
-    let refusal = match timelines(&backup.place, settings.cluster_id, is_new).await {
+    let refusal = match timelines(&backup.place, settings.server.node.cluster, is_new).await {
         Ok(timelines) if timelines.is_empty() => return None,
         Ok(timelines) => Refusal::Saved {
             dir: values.get("data-dir").to_owned(),

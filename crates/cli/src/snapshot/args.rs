@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use quorate_server::backup::Bump;
+use quorate_backup::Bump;
 
 use super::condition::Condition;
 use super::file::{KeyArg, KeyFile};

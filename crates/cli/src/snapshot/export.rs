@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use quorate::DirDisk;
 use quorate_backup::zookeeper::{Exported, export};
+use quorate_backup::{Bump, NodeConfigSource, Snapshot};
 use quorate_kv::{Kv, Options};
-use quorate_server::backup::{Bump, NodeConfigSource, Snapshot};
 
 use super::args::FounderArgs;
 use super::config_of;

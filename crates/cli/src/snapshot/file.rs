@@ -7,9 +7,9 @@ use std::io::{self, BufWriter};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use quorate_server::backup::archive::{Archive, redact};
-use quorate_server::backup::encryption::{DecryptError, Keys, Rejection};
-use quorate_server::backup::wrapping::{Wrapping, gunzip};
+use quorate_backup::archive::{Archive, redact};
+use quorate_backup::encryption::{DecryptError, Keys, Rejection};
+use quorate_backup::wrapping::{Wrapping, gunzip};
 
 use super::readable;
 use crate::block_on;

@@ -11,10 +11,10 @@ mod zookeeper;
 use std::path::Path;
 
 use quorate_backup::migrate::{DownloadError, Downloaded, receive_best_snapshot};
+use quorate_backup::{Bump, Restored, Snapshot, SnapshotError, Summary};
 use quorate_dir::layout::Layout;
 use quorate_dir::operation::reservation;
 use quorate_server::ServerConfig;
-use quorate_server::backup::{Bump, Restored, Snapshot, SnapshotError, Summary};
 
 use crate::args::{Form, WriteOut};
 use crate::client::etcdctl::text;
@@ -25,7 +25,7 @@ use crate::migrate::preflight::open_import;
 use crate::program_name::{runs_as_etcd_tool, runs_as_etcdctl};
 use crate::scratch::Scratch;
 use crate::settings::Settings;
-use crate::{block_on, output, serve};
+use crate::{block_on, output};
 use args::{FounderArgs, ImportArgs, RestoreArgs, SaveArgs, SnapshotCommand, StatusArgs, VerifyArgs};
 
 /// Runs a command.
@@ -282,15 +282,16 @@ pub fn config_of(args: &FounderArgs) -> Result<ServerConfig, Failure> {
             .map(|urls| format!("--initial-advertise-peer-urls={urls}")),
     );
     let values = Values::parse(flags, []).map_err(|error| Failure::usage(error.to_string()))?;
-    let mut settings = Settings::new(&values, false).map_err(|error| Failure::usage(error.to_string()))?;
+    let settings = Settings::new(&values, false).map_err(|error| Failure::usage(error.to_string()))?;
     // Runbooks move `member` out of a directory that etcd's tools have restored.
     let program = if runs_as_etcd_tool() {
         Program::Etcd
     } else {
         Program::Quorate
     };
-    settings.data_dir = Layout::of(&settings.data_dir)?.node_dir(&settings.data_dir, program)?;
-    Ok(serve::server_config(settings))
+    let mut config = settings.server;
+    config.node.data_dir = Layout::of(&config.node.data_dir)?.node_dir(&config.node.data_dir, program)?;
+    Ok(config)
 }
 
 /// Ends a restore that has succeeded: says what was made, and what comes next.
@@ -305,7 +306,7 @@ fn print_next_steps(
     separator: char,
     more_flags: &str,
 ) -> Result<(), Failure> {
-    let (id, name, data_dir) = (config_of(args)?.id.0, &args.name, args.data_dir());
+    let (id, name, data_dir) = (config_of(args)?.node.id.0, &args.name, args.data_dir());
     reservation::unmark(&data_dir);
     quorate_dir::layout::guard::guard_against_etcd(&data_dir)?;
     let (shown, data_dir) = (readable(&data_dir), data_dir.display());

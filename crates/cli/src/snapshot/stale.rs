@@ -4,7 +4,7 @@
 use std::fs::{self, File};
 use std::path::Path;
 
-use quorate_server::backup::Snapshot;
+use quorate_backup::Snapshot;
 
 use super::args::SaveArgs;
 use super::readable;

@@ -3,9 +3,9 @@
 use quorate_admin::history::Change;
 use quorate_admin::keys::GetRequest;
 use quorate_admin::keyspaces::GetObjectRequest;
+use quorate_backup::archive::Moment;
 use quorate_kv::keyspace::Keyspace;
 use quorate_kv::{Error, Kv, RangeRequest};
-use quorate_server::backup::archive::Moment;
 
 use super::Args;
 use crate::admin::call;

@@ -7,11 +7,11 @@
 use bytes::Bytes;
 use quorate_admin::Blob;
 use quorate_admin::history::HistoryRequest;
+use quorate_backup::archive::{Archive, Timeline, readable_timelines};
 use quorate_client::ServerError;
 use quorate_kv::keyspace::Keyspace;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
-use quorate_server::backup::archive::{Archive, Timeline, readable_timelines};
 
 use crate::admin::call;
 use crate::backup::Opened;

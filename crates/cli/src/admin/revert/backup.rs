@@ -11,9 +11,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use bytes::Bytes;
 use quorate_admin::history::{Check, CheckRequest, DetailedPreview, KeysRequest, RevertRequest, Reverted};
 use quorate_admin::{Blob, Millis};
+use quorate_backup::archive::{Archive, Observer};
 use quorate_member::revert::{self, Backend, Content, Pair, Refusal};
 use quorate_proto::etcdserverpb::TxnRequest;
-use quorate_server::backup::archive::{Archive, Observer};
 use tonic::Code;
 
 use super::{Args, ancestry};

@@ -33,10 +33,7 @@ impl CommandLine {
         let prefix = shell_word(OsStr::from_bytes(prefix));
         let mut options = vec![format!("--prefix{separator}{prefix}"), format!("--to {to}")];
         options.extend(keyspace.map(|keyspace| format!("--keyspace {}", keyspace.name())));
-        let location = source
-            .from
-            .as_deref()
-            .map(quorate_server::backup::archive::redact_urls);
+        let location = source.from.as_deref().map(quorate_backup::archive::redact_urls);
         options.extend(location.map(|location| format!("--from {}", shell_word(&location))));
         options.extend(source.backup.map(|timeline| format!("--backup {timeline:016x}")));
         options.extend(source.trust.options().filter(|_| source.from.is_some()));

@@ -7,7 +7,8 @@ use quorate_base::StateMachine;
 use quorate_node::event::{Event, Nanos};
 
 use super::replies::Readers;
-use super::{Context, Driver, members, nanos, status, stop, transfer};
+use super::{Context, Driver, members, status, stop, transfer};
+use crate::config::nanos;
 use crate::error::{ChangeError, ChangeRefusal, ProposeError, Reason};
 use crate::group::events::TransferReason;
 use crate::group::inbox::{ReadFn, Request};

@@ -6,10 +6,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use bytes::Bytes;
 use quorate_admin::Blob;
 use quorate_admin::keyspaces::{ObjectsRequest, RestoreRequest, RestoreResult, StoredObject};
+use quorate_backup::archive::{Archive, Moment, Observer};
 use quorate_kv::ReadView;
 use quorate_kv::keyspace::{Counters, Keyspace, Object, ObjectPage};
 use quorate_member::revert::objects::{Backend, Batch, Side};
-use quorate_server::backup::archive::{Archive, Moment, Observer};
 
 use super::Remote;
 use crate::admin::call;
