@@ -1,7 +1,7 @@
-//! What the compiler cannot check inside `quorate-member`. It keeps a handle from calling the methods of a higher
-//! layer, but not a module from importing one.
+//! What the compiler cannot check inside a crate: that its modules form no cycle, and that those of `quorate-member`
+//! import no higher layer.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{names, root, rust_files};
 
@@ -92,31 +92,42 @@ fn paths_after(code: &str, prefix: &str) -> Vec<String> {
     code.split(prefix).skip(1).flat_map(expand).collect()
 }
 
-fn violations(modules: &Modules) -> Vec<String> {
-    let exported = paths_after(&modules["lib"], "pub use ");
-    let mut found = Vec::new();
-    for (module, code) in modules
-        .iter()
-        .filter(|(module, _)| !HOLDERS.contains(&module.as_str()))
-    {
-        let resolve = |path: String| {
-            let first = format!("::{}", path.split("::").next().unwrap());
-            exported
-                .iter()
-                .find(|export| export.ends_with(&first))
-                .cloned()
-                .unwrap_or(path)
-        };
-        let mut used = Vec::from_iter(paths_after(code, "crate::").into_iter().map(resolve));
-        if let Some((parent, _)) = module.rsplit_once("::") {
-            used.extend(
-                paths_after(code, "super::")
-                    .iter()
-                    .map(|path| format!("{parent}::{path}")),
-            );
+/// The paths that a module uses, from the crate's root. A name that the root imports counts as its origin.
+fn imports(modules: &Modules, module: &str) -> Vec<String> {
+    let in_root = paths_after(&modules["lib"], "use ");
+    let resolve = |path: String| {
+        let first = path.split("::").next().unwrap();
+        let is_module = modules.contains_key(first) || modules.contains_key(&format!("{first}::mod"));
+        let origin = in_root
+            .iter()
+            .find(|it| !is_module && it.ends_with(&format!("::{first}")));
+        origin.cloned().unwrap_or(path)
+    };
+    let code = &modules[module];
+    let mut used = paths_after(code, "crate::");
+    for path in paths_after(code, "super::") {
+        let mut parts = Vec::from_iter(module.trim_end_matches("::mod").split("::"));
+        parts.pop();
+        for part in path.split("::") {
+            if part == "super" {
+                parts.pop();
+            } else {
+                parts.push(part);
+            }
         }
+        used.push(parts.join("::"));
+    }
+    used.into_iter().map(resolve).collect()
+}
+
+fn violations(modules: &Modules) -> Vec<String> {
+    let mut found = Vec::new();
+    for module in modules
+        .keys()
+        .filter(|module| !HOLDERS.contains(&module.as_str()))
+    {
         let (level, layer) = layer_of(module);
-        for path in used {
+        for path in imports(modules, module) {
             let (other_level, other) = layer_of(&path);
             if other_level > level || other_level == level && other != layer && KEYSPACES.contains(&layer) {
                 found.push(format!("{module} uses {path}"));
@@ -124,6 +135,50 @@ fn violations(modules: &Modules) -> Vec<String> {
         }
     }
     found
+}
+
+/// The top-level modules that are in a cycle or use one, each with what it uses of them.
+fn cycles(modules: &Modules) -> BTreeMap<String, BTreeSet<String>> {
+    let top = |path: &str| path.split("::").next().unwrap().to_owned();
+    let mut uses = BTreeMap::<_, BTreeSet<_>>::new();
+    for module in modules.keys().filter(|module| *module != "lib") {
+        let others = imports(modules, module).into_iter().map(|path| top(&path));
+        uses.entry(top(module))
+            .or_default()
+            .extend(others.filter(|other| *other != top(module)));
+    }
+    // Without a cycle, removing the modules that use no other leaves nothing in the end.
+    loop {
+        let left = BTreeSet::from_iter(uses.keys().cloned());
+        uses.retain(|_, others| {
+            others.retain(|other| left.contains(other));
+            !others.is_empty()
+        });
+        if uses.len() == left.len() {
+            return uses;
+        }
+    }
+}
+
+#[test]
+fn top_level_modules_form_no_cycle() {
+    for name in ["quorate", "node", "member"] {
+        assert_eq!(cycles(&modules(name)), BTreeMap::new(), "in {name}");
+    }
+}
+
+#[test]
+fn each_kind_of_cycle_is_found() {
+    for (module, code) in [
+        ("host::new", "use crate::group::handle::Handle;"),
+        ("config::new", "use crate::{Config, Builder};"),
+        ("membership", "use super::status::Status;"),
+        ("group::new", "super::super::groups::Groups"),
+    ] {
+        let mut modules = modules("quorate");
+        modules.insert(module.into(), code.into());
+        assert!(!cycles(&modules).is_empty(), "{module}: {code}");
+    }
 }
 
 #[test]

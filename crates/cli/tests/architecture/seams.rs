@@ -15,7 +15,7 @@ fn assert_absent(crates: &[&str], words: &[&str]) {
         );
         rust_files(&source, &mut files);
     }
-    files.retain(|file| !file.ends_with("tests.rs") && !file.parent().unwrap().ends_with("host/tls"));
+    files.retain(|file| !file.ends_with("tests.rs") && !file.parent().unwrap().ends_with("net/src/tls"));
     for file in files {
         let source = std::fs::read_to_string(&file).unwrap();
         let shipped = source.split("#[cfg(test)]\nmod tests {").next().unwrap();
@@ -46,7 +46,7 @@ fn sans_io_crates_have_no_runtime_and_do_not_unwind() {
 #[test]
 fn members_do_not_bypass_the_environment() {
     assert_absent(
-        &["quorate", "member"],
+        &["dir", "net", "quorate", "member"],
         &["tokio::select", "RandomState", "rustix::fs"],
     );
 }
