@@ -135,7 +135,6 @@ impl Changes {
             reached!("node.witness.level_too_low");
             return self.finish(id, Err(ChangeError::NotDone(ChangeRefusal::Level)), out);
         }
-        // A leader of an earlier release would not check this.
         if let Some(member) = self.levels.locked_out_by(raft, &pending.changes) {
             reached!("node.level.would_lock_out");
             let why = ChangeRefusal::NotCaughtUp(member);

@@ -42,8 +42,7 @@ const PAUSES: (Nanos, Nanos) = (2, 128);
 /// [`Space::Out`] only after a write, and the last reserve is no larger than what a leader may have in flight.
 const MAX_UNWRITTEN: u64 = 4 << 20;
 
-/// An acknowledgement for this stream says that its sender has room again. No transfer has the number, so earlier
-/// releases ignore it.
+/// An acknowledgement for this stream says that its sender has room again. No transfer has the number.
 pub(crate) const ROOM_AGAIN: StreamId = 0;
 
 /// The state of this node's disk, and what it knows of the others'.

@@ -122,7 +122,7 @@ impl RepairPhase {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RepairObstacle {
-    /// There is no leader, or too few healthy and upgraded voters have answered so far. The others may only be slow.
+    /// There is no leader, or too few healthy voters have answered so far. The others may only be slow.
     NoQuorum,
     /// The intact states differ, and no majority of independent copies has the same one.
     Disagreement,

@@ -44,11 +44,8 @@ impl Frame {
 /// them.
 const SHARED: usize = 64 << 10;
 
-/// The version byte of a frame.
+/// The version byte of a frame. Version 1 is reserved: 0.1.0 wrote it.
 const VERSION: u8 = PROTOCOL as u8;
-/// The first release writes this version at feature level 1. Its heartbeat responses have no priority. That
-/// release reads both versions at every feature level, so this one is never written here.
-const VERSION_1: u8 = 1;
 
 /// The number of each kind of frame.
 mod kind {
@@ -264,7 +261,7 @@ pub fn decode(frame: Bytes) -> Result<PeerMessage, DecodeError> {
     let held = frame.len().max(SHARED);
     let mut reader = Reader::new(frame);
     let version = reader.u8()?;
-    if version != VERSION && version != VERSION_1 {
+    if version != VERSION {
         reached!("node.wire.unknown_version");
         return Err(DecodeError::Version(version));
     }
@@ -324,7 +321,7 @@ pub fn decode(frame: Bytes) -> Result<PeerMessage, DecodeError> {
                 other => return Err(DecodeError::Tag(other, "a snapshot result")),
             },
         },
-        other => PeerMessage::Raft(decode_raft(version, other, &mut reader)?),
+        other => PeerMessage::Raft(decode_raft(other, &mut reader)?),
     };
     reader.end()?;
     Ok(message)
@@ -346,7 +343,7 @@ fn decode_append(reader: &mut Reader, held: usize) -> Result<PeerMessage, Decode
     })
 }
 
-fn decode_raft(version: u8, tag: u8, reader: &mut Reader) -> Result<Message, DecodeError> {
+fn decode_raft(tag: u8, reader: &mut Reader) -> Result<Message, DecodeError> {
     let term = reader.term()?;
     let body = match tag {
         kind::PRE_VOTE => Body::PreVote {
@@ -379,11 +376,7 @@ fn decode_raft(version: u8, tag: u8, reader: &mut Reader) -> Result<Message, Dec
             round: reader.u64()?,
             verified: reader.index()?,
             matched: reader.index()?,
-            priority: match version {
-                // An unknown priority must not attract leadership.
-                VERSION_1 => Priority::Low,
-                _ => priority(reader.u8()?)?,
-            },
+            priority: priority(reader.u8()?)?,
         },
         kind::COMMIT => Body::Commit {
             index: reader.index()?,

@@ -171,6 +171,18 @@ fn beat(is_healthy: bool, leaders: u64) -> Beat {
     sender.tick(is_healthy, leaders)[0].1
 }
 
+/// Version 0.4.0 sends no inquiries to a host whose beats lack the last flag.
+#[test]
+fn a_beat_ends_with_a_set_flag() {
+    let envelope = Envelope::new(HOST, NodeId(1), PEER, Content::Beat(beat(false, 3)));
+    assert!(
+        envelope
+            .encode()
+            .to_vec()
+            .ends_with(&[3, 0, 0, 0, 0, 0, 0, 0, 0, 1])
+    );
+}
+
 #[test]
 fn a_host_is_up_while_it_is_connected_healthy_and_heard() {
     let mut presence = presence();

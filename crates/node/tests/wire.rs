@@ -304,22 +304,6 @@ fn the_first_release_says_the_same() {
 }
 
 #[test]
-fn a_heartbeat_response_of_version_1_has_the_lowest_priority() {
-    let bytes = [&[1, 23][..], &[3_u64, 4, 5, 6].map(u64::to_le_bytes).concat()].concat();
-    let body = Body::HeartbeatResponse {
-        round: 4,
-        verified: Index(5),
-        matched: Index(6),
-        priority: Priority::Low,
-    };
-    let term = Term(3);
-    assert_eq!(
-        decode(bytes.into()),
-        Ok(PeerMessage::Raft(Message { term, body }))
-    );
-}
-
-#[test]
 fn an_unknown_version_is_named() {
     let mut bytes = bytes_of(&PeerMessage::Raft(Message {
         term: Term(1),

@@ -1,6 +1,8 @@
 //! Connections to the peer port. Members and guests are accepted. Everything else is refused with a reason,
 //! leaves nothing behind and disturbs nobody.
 
+mod releases;
+
 use crate::common;
 
 use std::collections::VecDeque;
@@ -12,11 +14,13 @@ use common::*;
 use quorate::*;
 use quorate_node::groups::{Content, Envelope, HOST};
 use quorate_node::handshake::{
-    ANSWER_HEAD, Answer, FEATURE_LEVEL, HELLO_LEN, Hello, NodeInfo, Verdict, answer_len,
+    ANSWER_HEAD, Answer, FEATURE_LEVEL, HELLO_LEN, Hello, NodeInfo, Refusal, Verdict, answer_len,
 };
 use quorate_node::known_peers::{self, KnownPeers};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+
+const THROUGH_0_4_0: &str = "must go through 0.4.0";
 
 /// Sends bytes and waits until the other side disconnects. Returns its answer.
 async fn send(address: SocketAddr, bytes: &[u8]) -> Vec<u8> {
@@ -90,8 +94,7 @@ fn info(change: impl FnOnce(&mut NodeInfo)) -> NodeInfo {
     info
 }
 
-/// The guest's greeting in another protocol. Protocol 1, which the first release tries when 2 is refused,
-/// ends earlier.
+/// The guest's greeting in another protocol. Protocol 1, which 0.1.0 may speak, ends earlier.
 fn in_protocol(protocol: u8) -> Vec<u8> {
     let mut bytes = guest().encode().to_vec();
     bytes[8] = protocol;
@@ -189,89 +192,12 @@ async fn each_mismatch_is_refused_with_its_reason() {
     .map(|(hello, verdict, reason)| (hello.encode().to_vec(), verdict, reason));
     let others = [
         (in_protocol(99), Verdict::Protocol, "version 99"),
-        (in_protocol(1), Verdict::Protocol, "version 1"),
+        (in_protocol(1), Verdict::Protocol, THROUGH_0_4_0),
         (for_group_5(), Verdict::Retry, "group 0000000000000005"),
     ];
     for (greeting, verdict, reason) in greetings.into_iter().chain(others) {
         refused_for(address, &greeting, verdict, reason).await;
     }
-    cluster.stop_all().await;
-}
-
-/// What the first release sends at feature level 1, from one member to another in its first start.
-fn version1_greeting(features: u8, from: u64, to: u64) -> Vec<u8> {
-    let numbers = [CLUSTER, from, to, 1].map(u64::to_le_bytes).concat();
-    [
-        b"quorate\x01",
-        &[1, 0, 0, 0, features, 0, 0, 0][..],
-        &numbers,
-        &[0],
-    ]
-    .concat()
-}
-
-/// Starts member 1 of two at feature level 1. The test plays member 2 on the returned listener.
-async fn beside_the_first_release() -> (Cluster, TcpListener) {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut cluster = Cluster::prepare(2);
-    let address = listener.local_addr().unwrap().to_string();
-    cluster.addresses.insert(NodeId(2), address);
-    cluster.adjust = |config| config.features = 1;
-    cluster.start_member(1).await;
-    (cluster, listener)
-}
-
-#[tokio::test]
-async fn a_member_works_with_the_first_release_at_feature_level_1() {
-    let (cluster, listener) = beside_the_first_release().await;
-    let (mut refused, _) = answer(&listener).await;
-    let refusal = Answer::Refused {
-        verdict: Verdict::Protocol,
-        why: "this node speaks 1 to 1".to_owned(),
-    };
-    refused.write_all(&refusal.encode()).await.unwrap();
-    let (mut outgoing, _) = within(listener.accept()).await.unwrap();
-    let mut greeting = [0; HELLO_LEN];
-    within(outgoing.read_exact(&mut greeting)).await.unwrap();
-    assert_eq!(greeting[..], version1_greeting(2, 1, 2));
-    outgoing.write_all(&Answer::Accepted.encode()).await.unwrap();
-
-    let (mut incoming, answer) = greet_with(cluster.address(1), &version1_greeting(1, 2, 1)).await;
-    assert_eq!(answer, Answer::Accepted);
-    // A heartbeat in version 1: term 7, commit index 0, round 1.
-    let body = [&[0, 1, 22][..], &[7_u64, 0, 1].map(u64::to_le_bytes).concat()].concat();
-    let crc = crc32c::crc32c(&body).to_le_bytes();
-    let frame = [&[body.len() as u8, 0, 0, 0][..], &crc, &body].concat();
-    incoming.write_all(&frame).await.unwrap();
-    status_when(cluster.handle(1), |now| now.term.0 == 7).await;
-    // That release would close the connection on a forwarded transfer.
-    let transferred = cluster.handle(1).transfer(Some(NodeId(1))).await;
-    assert!(
-        matches!(transferred, Err(quorate::TransferError::NotLeader(_))),
-        "{transferred:?}"
-    );
-    status_when(cluster.handle(1), |now| now.peers[&NodeId(2)].connected).await;
-    cluster.stop_all().await;
-}
-
-#[tokio::test]
-async fn protocol_1_does_not_bypass_the_check_of_data_directories() {
-    let (cluster, _listener) = beside_the_first_release().await;
-    let address = cluster.address(1);
-    let upgraded = Hello {
-        features: 1,
-        from: NodeId(2),
-        ..guest()
-    };
-    let step = "Set `Config::features` to 2";
-    refused_for(address, &upgraded.encode_version1(), Verdict::Protocol, step).await;
-    accepted(address, &upgraded).await;
-    refused_for(address, &version1_greeting(1, 2, 1), Verdict::Protocol, step).await;
-    cluster.stop_all().await;
-
-    let cluster = Cluster::start(1).await;
-    let greeting = version1_greeting(1, 2, 1);
-    refused_for(cluster.address(1), &greeting, Verdict::Retry, "feature level").await;
     cluster.stop_all().await;
 }
 
@@ -400,12 +326,14 @@ async fn an_old_copy_ends_when_a_member_that_it_does_not_know_rejects_it() {
         ..guest()
     };
     let _stream = accepted(cluster.address(1), &greeting).await;
-    let refusal = Answer::Refused {
-        verdict: Verdict::Final,
-        why: "the data directory of member 1 is older than when it was last seen".to_owned(),
+    let refusal = Refusal::Duplicate {
+        id: NodeId(1),
+        boot: 1,
     };
     let (mut back, _) = answer(&listener).await;
-    back.write_all(&refusal.encode()).await.unwrap();
+    back.write_all(&Answer::from(&refusal).encode_refusal(&refusal))
+        .await
+        .unwrap();
     let member = cluster.members.remove(&1).unwrap();
     assert!(matches!(fate(member.running).await, Fatal::Refused(_)));
     member.runtime.shutdown_background();

@@ -12,8 +12,8 @@ use crate::message::PeerMessage;
 use crate::repair::RepairMessage;
 use crate::wire::{self, Frame};
 
-/// The group of envelopes for a host itself and for its group 0. Earlier releases would close the connection on
-/// an unknown frame of group 0.
+/// The group of envelopes for a host itself and for its group 0. An unknown frame of group 0 closes the connection, but an
+/// unknown envelope is skipped.
 pub const HOST: GroupId = GroupId(u64::MAX);
 
 const MESSAGE: u8 = 1;
@@ -158,7 +158,8 @@ impl Envelope {
             Content::Beat(beat) => {
                 put(BEAT, &[beat.epoch, beat.leaders]);
                 head.put_u8(beat.is_healthy.into());
-                head.put_u8(beat.answers_probes.into());
+                // Without this flag, 0.4.0 assumes that the host answers no probes and inquiries.
+                head.put_u8(true.into());
             }
             Content::Transfer { term, to } => put(TRANSFER, &[term.0, to.map_or(0, |to| to.0)]),
             Content::StateHash { index, hash, asks } => {
@@ -212,7 +213,6 @@ impl Envelope {
                 epoch: reader.u64()?,
                 leaders: reader.u64()?,
                 is_healthy: reader.bool()?,
-                answers_probes: !reader.is_empty() && reader.bool()?,
             }),
             TRANSFER => Content::Transfer {
                 term: reader.term()?,

@@ -23,8 +23,6 @@ pub struct Beat {
     pub(super) leaders: u64,
     /// False while its disk is stalled.
     pub(super) is_healthy: bool,
-    /// False for version 0.1.2, which ignores probes and inquiries.
-    pub(super) answers_probes: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -46,7 +44,6 @@ pub(super) struct HostState {
     pub outages: u64,
     pub epoch: u64,
     pub is_stable: bool,
-    pub answers_probes: bool,
 }
 
 /// The hosts at one moment.
@@ -60,11 +57,6 @@ impl View {
     /// Whether another host is connected and working.
     pub fn is_up(&self, host: NodeId) -> bool {
         self.state(host).reach == Reach::Up
-    }
-
-    /// Whether a host's release answers probes and inquiries.
-    pub fn answers_probes(&self, host: NodeId) -> bool {
-        self.state(host).answers_probes
     }
 
     /// Whether a host is drained.
@@ -194,7 +186,6 @@ impl Presence {
             epoch: self.nonce.wrapping_add(peer.losses),
             leaders: self.leaders,
             is_healthy: self.is_healthy,
-            answers_probes: true,
         }
     }
 
@@ -218,9 +209,6 @@ impl Presence {
             outages: before.outages + u64::from(before.reach == Reach::Up && reach != Reach::Up),
             epoch: peer.beat.map_or(before.epoch, |beat| beat.epoch),
             is_stable: peer.up_ticks >= STABLE_AFTER * self.ticks_per_election,
-            answers_probes: peer
-                .beat
-                .map_or(before.answers_probes, |beat| beat.answers_probes),
         };
         if after != before {
             self.publish(|view| {

@@ -15,7 +15,7 @@ const MAX_CAUSE: usize = 2048;
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum ReplicaState {
-    /// Its host is up, but did not answer in time or runs version 0.1.2.
+    /// Its host is up, but did not answer in time.
     #[default]
     Unknown,
     /// Its host is down.
@@ -124,7 +124,7 @@ pub struct ReplicaReport {
     pub voters: Vec<NodeId>,
     /// Those of the old voters, while the voters change.
     pub outgoing: Vec<NodeId>,
-    /// The last entry that its log has dropped. Hosts up to version 0.3.0 report neither this nor the following fields.
+    /// The last entry that its log has dropped.
     pub base: Index,
     /// The damage that is being repaired, or that keeps it from starting. A failed replica also reports a diverged or
     /// disputed state.
@@ -179,21 +179,17 @@ impl ReplicaReport {
             ReplicaState::Failed(_) => ReplicaState::Failed(String::from_utf8_lossy(&cause).into_owned()),
             state => state,
         };
-        let mut report = ReplicaReport {
+        Ok(ReplicaReport {
             state,
             last_log: LogId::new(reader.u64()?, reader.u64()?),
             commit: reader.index()?,
             applied: reader.index()?,
             voters: read_hosts(reader)?,
             outgoing: read_hosts(reader)?,
-            ..ReplicaReport::default()
-        };
-        if !reader.is_empty() {
-            report.base = reader.index()?;
-            report.damage = value_of(&DAMAGES, reader.u8()?);
-            report.obstacle = value_of(&OBSTACLES, reader.u8()?);
-        }
-        Ok(report)
+            base: reader.index()?,
+            damage: value_of(&DAMAGES, reader.u8()?),
+            obstacle: value_of(&OBSTACLES, reader.u8()?),
+        })
     }
 }
 
@@ -202,21 +198,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_read_with_and_without_the_later_fields() {
-        let older = ReplicaReport::from(ReplicaState::Repairing);
+    fn a_report_ends_with_its_base_damage_and_obstacle() {
         let report = ReplicaReport {
             base: Index(7),
             damage: Some(DamageKind::Diverged),
             obstacle: Some(RepairObstacle::NoQuorum),
-            ..older.clone()
+            ..ReplicaState::Repairing.into()
         };
         let mut bytes = Vec::new();
         report.encode(&mut bytes);
-        let decode = |bytes: &[u8]| ReplicaReport::decode(&mut Reader::new(bytes.to_vec().into()));
-        assert_eq!(decode(&bytes), Ok(report));
-        assert_eq!(
-            decode(bytes.strip_suffix(&[7, 0, 0, 0, 0, 0, 0, 0, 3, 1]).unwrap()),
-            Ok(older)
-        );
+        assert!(bytes.ends_with(&[7, 0, 0, 0, 0, 0, 0, 0, 3, 1]));
+        assert_eq!(ReplicaReport::decode(&mut Reader::new(bytes.into())), Ok(report));
     }
 }

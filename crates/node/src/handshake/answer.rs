@@ -10,7 +10,7 @@
 //! | 4 | the membership, to an inquiry: cluster (8), listener (8), configuration, CRC32C of these (4) |
 //! | 5 | refused for good: the dialler was removed from the cluster |
 //! | 7, 8 | refused for now: the dialler is a [`Stranger`](super::Stranger) |
-//! | 9 | refused for good: the dialler's data directory is a copy (from feature level 6) |
+//! | 9 | refused for good: the dialler's data directory is a copy |
 
 use bytes::Bytes;
 use quorate_base::NodeId;
@@ -25,9 +25,8 @@ pub const ANSWER_HEAD: usize = 5;
 /// The longest text, and the longest membership.
 const MAX_LEN: (usize, usize) = (1024, 4 << 20);
 
-/// The first byte of the refusal of a copy, and the feature level from which a dialler knows it.
+/// The first byte of the refusal of a copy.
 const COPY: u8 = 9;
-const COPY_LEVEL: u32 = 6;
 
 /// What a listener says to a greeting.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,7 +47,7 @@ pub enum Answer {
 /// What a refused dialler should do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// This protocol is not spoken here. Try an older one, if there is one.
+    /// This protocol is not spoken here.
     Protocol,
     /// Try again later.
     Retry,
@@ -108,23 +107,22 @@ impl Answer {
         bytes.into()
     }
 
-    /// The bytes to send for `refusal` to a dialler with this feature level.
-    pub fn encode_refusal(&self, refusal: &Refusal, features: u32) -> Bytes {
+    /// The bytes to send for this answer, which was made from `refusal`.
+    pub fn encode_refusal(&self, refusal: &Refusal) -> Bytes {
         let mut bytes = self.encode().to_vec();
         let is_copy = matches!(refusal, Refusal::OlderData { .. } | Refusal::Duplicate { .. });
         // The listener may have softened the refusal's own verdict.
         let is_final = matches!(self, Answer::Refused { verdict, .. } if verdict.is_final());
-        // An older dialler would retry after a first byte that it does not know.
-        if is_copy && is_final && features >= COPY_LEVEL {
+        if is_copy && is_final {
             bytes[0] = COPY;
         }
         bytes.into()
     }
 
-    /// Whether this answer, which began with `head`, refuses a copied data directory for good. Its sender has a record
+    /// Whether the answer that begins with `head` refuses a copied data directory for good. Its sender has a record
     /// of the dialler's random incarnation, so it is not left over from another cluster with the same ID.
-    pub fn refuses_a_copy(&self, head: &[u8; ANSWER_HEAD]) -> bool {
-        matches!(self, Answer::Refused { verdict: Verdict::Final, why } if head[0] == COPY || Refusal::reports_a_copy(why))
+    pub fn refuses_a_copy(head: &[u8; ANSWER_HEAD]) -> bool {
+        head[0] == COPY
     }
 
     /// Reads an answer from its head and the [`answer_len`] bytes that follow.
@@ -223,8 +221,6 @@ mod tests {
         refusals.extend(older.map(|older| Refusal::OlderData { id, older }));
         for refusal in &refusals {
             let (verdict, why) = (refusal.verdict(), refusal.to_string());
-            let is_copy = matches!(refusal, Refusal::OlderData { .. } | Refusal::Duplicate { .. });
-            assert_eq!(Refusal::reports_a_copy(&why), is_copy, "{why}");
             assert_eq!(round_trip(&refusal.into()), Ok(Answer::Refused { verdict, why }));
         }
         assert_eq!(round_trip(&Answer::Accepted), Ok(Answer::Accepted));
@@ -232,28 +228,26 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_is_refused_with_a_code_if_the_dialler_knows_it() {
+    fn a_copy_is_refused_with_its_own_code_unless_it_may_retry() {
         let refusal = Refusal::Duplicate {
             id: NodeId(1),
             boot: 2,
         };
-        let received = |answer: Answer, features| {
-            let bytes = answer.encode_refusal(&refusal, features);
+        let received = |answer: Answer| {
+            let bytes = answer.encode_refusal(&refusal);
             let head = bytes.first_chunk().unwrap();
             assert_eq!(
                 Answer::decode(head, bytes.slice(ANSWER_HEAD..)).as_ref(),
                 Ok(&answer)
             );
-            (head[0], answer.refuses_a_copy(head))
+            (head[0], Answer::refuses_a_copy(head))
         };
         let reworded = |verdict| Answer::Refused {
             verdict,
             why: "other words".to_owned(),
         };
-        assert_eq!(received(Answer::from(&refusal), 5), (2, true));
-        assert_eq!(received(reworded(Verdict::Final), 5), (2, false));
-        assert_eq!(received(reworded(Verdict::Final), 6), (9, true));
-        assert_eq!(received(reworded(Verdict::Retry), 6), (3, false));
+        assert_eq!(received(reworded(Verdict::Final)), (9, true));
+        assert_eq!(received(reworded(Verdict::Retry)), (3, false));
     }
 
     /// The bytes are what the first release's encoder wrote.

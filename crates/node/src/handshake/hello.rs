@@ -20,9 +20,6 @@
 //!             4  CRC32C of everything before it
 //! ```
 //!
-//! The first release reads bytes 12 to 15 as one number, the feature level, and only asks whether it is high
-//! enough.
-//!
 //! **Groups.** A greeting without a group opens a connection of the whole process: frames of all its groups
 //! may travel there, and term and last index are those of group 0. A greeting with a group speaks of that
 //! group alone. This program has group 0 only and refuses any other by its name.
@@ -126,8 +123,7 @@ impl Hello {
         self.encode_with(&History::default())
     }
 
-    /// The bytes to send, with the dialler's history if that has an ID. Earlier releases cannot read those, but they
-    /// are no members of a cluster with a history ID.
+    /// The bytes to send, with the dialler's history if that has an ID.
     pub fn encode_with(&self, history: &History) -> Bytes {
         let mut bytes = MAGIC.to_vec();
         bytes.put_u32(PROTOCOL);
@@ -407,13 +403,6 @@ mod tests {
                 "bit {bit}"
             );
         }
-    }
-
-    /// The first release reads the features as four bytes, and asks only whether they are enough.
-    #[test]
-    fn the_founders_beside_the_features_do_not_lower_them() {
-        let read = u32::from_le_bytes(hello().encode()[12..16].try_into().unwrap());
-        assert!(read > hello().features);
     }
 
     #[test]

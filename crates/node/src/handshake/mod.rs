@@ -4,8 +4,7 @@
 //! owns the connection.
 //!
 //! The dialler sends a [`Hello`], the listener an [`Answer`]. Later versions must keep how both begin, so
-//! that members of different releases can at least refuse each other with a reason. The first release speaks
-//! an older version at feature level 1, see [`Hello::decode_version1`].
+//! that members of different releases can at least refuse each other with a reason.
 //!
 //! A node that is no member yet sends an *inquiry* ([`Hello::inquiry`]). It is told the membership, and the
 //! connection ends.
@@ -17,7 +16,6 @@ mod gathering;
 mod hello;
 mod refusal;
 mod stranger;
-mod version1;
 
 pub use answer::{ANSWER_HEAD, Answer, Verdict, Welcome, answer_len};
 pub use certificate::Certificate;
@@ -25,7 +23,7 @@ pub(crate) use founding::mix;
 pub use founding::{Founding, Served};
 pub use gathering::Gathering;
 pub use hello::{HELLO_LEN, Hello, MAGIC, MAX_NONCES, NodeInfo};
-pub use refusal::{Local, Older, Refusal};
+pub use refusal::{Local, Older, Refusal, UPGRADE_PATH};
 pub use stranger::Stranger;
 
 /// The protocol version that this program speaks.
@@ -36,6 +34,10 @@ pub const PROTOCOL: u32 = 2;
 /// [histories](crate::history), level 7 format 2 of the witness's record and snapshots by pages, and level 8
 /// anonymous ZooKeeper writes that are checked when they are applied.
 pub const FEATURE_LEVEL: u32 = 8;
+
+/// The feature level of 0.4.0, the oldest release that may run in a cluster with this one. A greeting with a lower level
+/// does not prove an older release, since a program can be configured to claim less than it supports.
+pub const OLDEST_RELEASE_LEVEL: u32 = 7;
 
 /// The highest feature level that a cluster reaches without finalizing its upgrade.
 pub const AUTOMATIC_LEVEL: u32 = 4;

@@ -7,7 +7,11 @@ use quorate_base::{GroupId, Index, NodeId, Term};
 use quorate_marks::reached;
 use thiserror::Error;
 
-use super::{Hello, PROTOCOL, Verdict};
+use super::{Hello, OLDEST_RELEASE_LEVEL, PROTOCOL, Verdict};
+
+/// The remedy for a peer that runs, or may run, a release that is too old.
+pub const UPGRADE_PATH: &str = "a rolling upgrade from a release before 0.4.0 must go through 0.4.0: upgrade all \
+     members to 0.4.0 first";
 
 /// Why a listener refuses a dialler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -23,6 +27,9 @@ pub enum Refusal {
         /// The dialler's version.
         theirs: u32,
     },
+    /// The dialler runs a release before 0.4.0.
+    #[error("the connecting member runs a release that is too old, and {UPGRADE_PATH}")]
+    OldRelease,
     /// The greeting is for a Raft group that the listener's process does not have.
     #[error("the peer requested Raft group {:016x}, which this process does not host", .0.0)]
     Group(GroupId),
@@ -89,7 +96,7 @@ pub enum Refusal {
     /// The cluster uses features that the dialler does not know.
     #[error(
         "the cluster's feature level is {level}, but the peer supports only level {theirs}: upgrade it to \
-         the release that the other members run"
+         the release that the other members run{}", features_remedy(.theirs)
     )]
     Features {
         /// The dialler's.
@@ -157,7 +164,7 @@ pub enum Refusal {
     },
     /// The data directory is older than the listener has seen it.
     #[error(
-        "{COPY} {:x} is older than when it was last seen: {older}. It was restored \
+        "the data directory of member {:x} is older than when it was last seen: {older}. It was restored \
          from an old copy, or another process started from a copy now runs as this member. It is rejected \
          because it could vote twice and lose committed entries", .id.0
     )]
@@ -169,7 +176,7 @@ pub enum Refusal {
     },
     /// The data directory has another history than the listener has seen: it comes from a copy.
     #[error(
-        "{COPY} {:x} has diverged from the one last seen, at start number {boot}. It \
+        "the data directory of member {:x} has diverged from the one last seen, at start number {boot}. It \
          was restored from an old copy, or another process runs from a copy of it. It is rejected because \
          it could vote twice and lose committed entries", .id.0
     )]
@@ -180,9 +187,6 @@ pub enum Refusal {
         boot: u64,
     },
 }
-
-/// How the refusals of a copied data directory begin. Version 0.2.0 recognizes them by this, so it must not change.
-const COPY: &str = "the data directory of member";
 
 /// In which respect a data directory is older than it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
@@ -215,11 +219,16 @@ pub enum Older {
 
 fn protocol_remedy(theirs: &u32) -> &'static str {
     match theirs {
-        1 => {
-            "version 1 is accepted only from a member that has never used version 2. Set `Config::features` \
-             to 2 on the peer, or upgrade it"
-        }
+        1 => UPGRADE_PATH,
         _ => "run compatible releases on both",
+    }
+}
+
+fn features_remedy(theirs: &u32) -> String {
+    if *theirs < OLDEST_RELEASE_LEVEL {
+        format!(". Note that {UPGRADE_PATH}")
+    } else {
+        String::new()
     }
 }
 
@@ -234,12 +243,6 @@ impl Refusal {
             self,
             Refusal::ClientCertificate | Refusal::UnrelatedCertificate | Refusal::OtherCertificate { .. }
         )
-    }
-
-    /// Whether `why` is the text of [`Refusal::OlderData`] or [`Refusal::Duplicate`]. Releases up to 0.2.0 send no code
-    /// for these. No other text of a peer is interpreted.
-    pub fn reports_a_copy(why: &str) -> bool {
-        why.starts_with(COPY)
     }
 
     /// What the dialler should do.
@@ -262,6 +265,7 @@ impl Refusal {
             | OtherCertificate { .. }
             | Lane
             | Features { .. }
+            | OldRelease
             | Group(_)
             | Leases { .. }
             | Crowded

@@ -1,4 +1,4 @@
-//! The file `quorate-history`, which has a member's [`Provenance`]. Earlier releases ignore it.
+//! The file `quorate-history`, which has a member's [`Provenance`].
 //!
 //! | part | bytes, little-endian |
 //! | --- | --- |

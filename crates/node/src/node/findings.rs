@@ -66,7 +66,7 @@ impl Node {
             Finding::Confirmed if at >= tracker.copied_at() => {
                 if sources.of(me).is_some() {
                     // Either all voters have agreed, or those of two origins.
-                    // A peer that has announced nothing, like an earlier release, may have a copy of any state.
+                    // A peer that has announced nothing may have a copy of any state.
                     let is_known = |id| id == me || tracker.has_heard(id);
                     self.repairs.has_second_opinion = self
                         .repairs

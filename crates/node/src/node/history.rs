@@ -51,6 +51,7 @@ impl Node {
             .witness
             .as_ref()
             .is_some_and(|it| it.status.outdated_by.is_some());
+        // A peer that is configured for a lower level takes no part in announcements.
         let understands = |peer| self.changes.levels.of(peer) >= Some(HISTORY_LEVEL);
         let (sources, ops) = (&self.repairs.sources, &mut self.repairs.ops);
         tracker.update(now, (&self.raft, self.config.nonce), sources, understands, ops);
@@ -88,7 +89,8 @@ impl Node {
             Event::LinkUp(peer) => tracker.link_up(peer),
             Event::LinkDown(peer) => tracker.link_down(peer),
             Event::Met { peer, features } => {
-                // Until it says otherwise, its state may be a copy of anybody's. Earlier releases never say.
+                // Until the peer says otherwise, its state may be a copy of anybody's. Two members that are configured
+                // for a lower level never tell each other.
                 if !tracker.has_heard(peer) {
                     let source = (features >= HISTORY_LEVEL).then_some(NodeId::ZERO);
                     self.repairs.sources.set(peer, source);

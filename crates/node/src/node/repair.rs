@@ -8,7 +8,6 @@ use quorate_raft::{Input, Priority, RoleKind};
 use super::Node;
 use crate::displaced::{Displaced, Disposal, may_delete};
 use crate::event::{Failure, MachineOp, Nanos, Reason, SnapshotOp, StageOp, StreamId};
-use crate::history::HISTORY_LEVEL;
 use crate::repair::audit::{self, Round};
 use crate::repair::detector::Finding;
 use crate::repair::source::Offers;
@@ -40,7 +39,7 @@ pub(super) struct Repairs {
     /// The last entry after which an audit has disputed this member's state. Earlier samples cannot confirm it.
     pub disputed_at: Index,
     pub ops: Vec<RepairOp>,
-    /// One of many groups does not learn its peers' feature levels. An older peer skips a report that it does not know.
+    /// The node is one of many groups on its host.
     pub is_hosted: bool,
     /// The log is being compacted although the state machine is stopped.
     pub is_trimming: bool,
@@ -259,7 +258,6 @@ impl Node {
             _ => {}
         }
         let (is_healthy, me) = (!self.repairs.is_repairing, self.raft.id());
-        let is_hosted = self.repairs.is_hosted;
         let is_unreadable = self
             .repair()
             .is_some_and(|it| it.damage.kind() != DamageKind::Diverged);
@@ -292,7 +290,7 @@ impl Node {
                     RepairMessage::Inspect { target, .. } => target,
                     _ => from,
                 };
-                let report = if is_unreadable && (is_hosted || cx.levels.of(to) >= Some(HISTORY_LEVEL)) {
+                let report = if is_unreadable {
                     Report::Unreadable
                 } else {
                     Report::Damaged

@@ -10,10 +10,7 @@ use quorate_raft::Membership;
 use super::detector::{Comparison, Finding};
 use super::{Context, RepairMessage, RepairOp, Report, SILENCE, Sources};
 use crate::event::Nanos;
-use crate::history::HISTORY_LEVEL;
 
-/// The feature level of the first release that reports digests.
-const DIGEST_LEVEL: u32 = 5;
 /// Another member may take this many times as long for its digest as this one.
 const TIME_FACTOR: Nanos = 4;
 /// It may take this many election timeouts in any case.
@@ -117,26 +114,16 @@ pub(crate) struct Round {
 impl Round {
     /// `None` without a leader.
     pub(crate) fn begin(cx: &mut Context, number: u64) -> Option<Round> {
-        let (me, leader) = (cx.raft.id(), cx.raft.leader()?);
+        let leader = cx.raft.leader()?;
         let (mut reports, mut missing) = (BTreeMap::new(), BTreeMap::new());
         for id in cx.raft.config().members() {
-            if !cx.levels.is_connected(id) {
-                missing.insert(id, Absence::Silent);
-            } else if cx.levels.of(id).is_some_and(|level| level < DIGEST_LEVEL) && id != me {
-                missing.insert(id, Absence::Unsupported);
-            } else {
+            if cx.levels.is_connected(id) {
                 reports.insert(id, (Report::Working, cx.now));
+            } else {
+                missing.insert(id, Absence::Silent);
             }
         }
-        if leader == me || cx.levels.of(leader) >= Some(HISTORY_LEVEL) {
-            cx.send(leader, RepairMessage::Audit(number));
-        } else {
-            // An earlier release names the entry only to the other voters. This member's last entry is the same one
-            // unless writes are in flight.
-            let (round, target, index) = (number, me, cx.raft.last().index);
-            cx.send(leader, RepairMessage::Compare(round));
-            cx.send(me, RepairMessage::Inspect { round, target, index });
-        }
+        cx.send(leader, RepairMessage::Audit(number));
         Some(Round {
             number,
             began: cx.now,

@@ -1,5 +1,5 @@
 //! The file `repairs`: whether the state machine is damaged, and when recent repairs began. It makes both the
-//! damage and the limit survive a restart. Earlier releases ignore it.
+//! damage and the limit survive a restart.
 //!
 //! | part | bytes, little-endian |
 //! | --- | --- |

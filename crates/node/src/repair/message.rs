@@ -1,4 +1,4 @@
-//! The messages of a repair, and their bytes. They travel in envelopes, which earlier releases skip.
+//! The messages of a repair, and their bytes. They travel in envelopes.
 
 use quorate_base::{Index, LogId, NodeId};
 

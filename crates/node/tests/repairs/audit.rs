@@ -1,8 +1,9 @@
 //! A comparison of all states, at the member that asks for it.
 
 use quorate_base::{DamageKind, NodeId};
-use quorate_node::repair::Absence::{Damaged, Elsewhere, Silent, Unsupported};
-use quorate_node::repair::RepairMessage::{self, Compare, Confirmed, Disputed, Outvoted, Poll, Release};
+use quorate_node::handshake::FEATURE_LEVEL;
+use quorate_node::repair::Absence::{Damaged, Elsewhere, Silent};
+use quorate_node::repair::RepairMessage::{self, Confirmed, Disputed, Outvoted, Poll, Release};
 use quorate_node::repair::{Absence, RepairOp};
 use quorate_node::{About, Event, Node};
 use quorate_raft::{Change, Promote};
@@ -52,28 +53,29 @@ fn each_member_that_was_compared_learns_its_result() {
 }
 
 #[test]
-fn members_that_cannot_report_are_not_awaited() {
-    let mut member = Script::with(5, None, |config| config.features = 4);
-    member.meet(3, 5);
-    member.meet(4, 4);
+fn disconnected_members_are_not_awaited() {
+    let mut member = Script::new(5);
     member.step(Event::LinkDown(NodeId(5)));
     let mut member = comparing(member);
     member.digest(Some(7));
-    member.reports("77");
-    assert_eq!(missing(&member), [(4, Unsupported), (5, Silent)]);
+    member.reports("777");
+    assert_eq!(missing(&member), [(5, Silent)]);
 }
 
 #[test]
-fn the_leader_is_asked_in_a_way_that_its_release_understands() {
-    for (level, request) in [(5, Compare as fn(_) -> _), (6, RepairMessage::Audit)] {
+fn the_leader_names_the_entry_to_all_members_whatever_level_they_claim() {
+    for level in [2, FEATURE_LEVEL] {
         let mut member = Script::new(3);
         member.meet(2, level);
         member.call(Node::compare_states);
-        assert_eq!(member.sent(), [(2, request(member.round))]);
-        assert_eq!(member.views.len(), usize::from(level == 5));
+        assert_eq!(member.sent(), [(2, RepairMessage::Audit(member.round))]);
+        assert!(
+            member.views.is_empty(),
+            "writes may be in flight, so the member must not guess the entry"
+        );
     }
-    // A leader understands itself, whatever level it announces. Only the new request reaches learners.
-    let mut leader = Script::with(3, None, |config| config.features = 5);
+    let mut leader = Script::new(3);
+    leader.meet(3, 2);
     leader.lead();
     let (id, promote, about) = (NodeId(4), Promote::Never, About::default().encode());
     leader

@@ -118,11 +118,11 @@ fn an_offer_ends_with_its_transfer() {
 }
 
 #[test]
-fn a_damaged_member_tells_peers_that_understand_it_whether_it_has_an_opinion() {
+fn a_damaged_member_tells_its_peers_whether_it_has_an_opinion() {
     for (kind, level, report) in [
         (Corrupt, 6, Unreadable),
         (Missing, 7, Unreadable),
-        (Corrupt, 5, Damaged),
+        (Corrupt, 5, Unreadable),
         (Diverged, 6, Damaged),
     ] {
         let mut member = Script::new(3).damaged(kind);

@@ -49,8 +49,7 @@ pub enum GroupRemedy {
     Start(Vec<NodeId>),
     /// Free space on the disks of these hosts.
     FreeSpace(Vec<NodeId>),
-    /// Fix what has stopped or blocked the replicas on these hosts, and restart them. Their data may be intact. A host
-    /// with version 0.3.0 or earlier must be upgraded, since it does not say how its replica is damaged.
+    /// Fix what has stopped or blocked the replicas on these hosts, and restart them. Their data may be intact.
     Restart(Vec<NodeId>),
     /// Call [`Groups::set_replicas`] with these hosts. That deletes the other replicas, but keeps a diverged state.
     SetReplicas(ReplicaSet),

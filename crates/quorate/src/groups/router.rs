@@ -221,10 +221,6 @@ impl Router {
         self.leaders_on(host).is_some()
     }
 
-    pub(super) fn answers_inquiries(&self, host: NodeId) -> bool {
-        host == self.id || lock(&self.conditions).presence.view().answers_probes(host)
-    }
-
     /// For how many heartbeat intervals a host has been down.
     pub(super) fn ticks_down(&self, host: NodeId) -> u64 {
         if host == self.id {

@@ -331,7 +331,7 @@ async fn hosts_reject_a_single_group_member_and_keep_its_id_usable() {
 #[tokio::test]
 async fn the_catalog_skips_foreign_commands_and_stops_at_its_own_unknown_ones() {
     let (mut hosts, dir) = (Hosts::prepare(&THREE), TempDir::new());
-    // The handshakes of version 0.1.2 do not show how a member was started.
+    // Handshakes below level 5 do not show how a member was started.
     hosts.adjust = |builder| builder.configure(|config| config.features = 4);
     hosts.restart(A).await;
     hosts.restart(B).await;

@@ -48,11 +48,7 @@ fn fix(message: &mut [u8], length_at: usize, covered_from: usize) {
 }
 
 fn check_hello(bytes: Bytes) -> Option<Hello> {
-    let version1 = Hello::decode_version1(&bytes);
-    let Ok(hello) = Hello::decode(bytes.clone()) else {
-        return version1.inspect(|_| assert_eq!(incremental_length(&bytes), Ok(bytes.len())));
-    };
-    assert_eq!(version1, None, "a greeting has one protocol version");
+    let hello = Hello::decode(bytes.clone()).ok()?;
     assert_eq!(incremental_length(&bytes), Ok(bytes.len()));
     assert_eq!(Hello::decode(hello.encode()).as_ref(), Ok(&hello));
     Some(hello)
@@ -113,16 +109,12 @@ fn write_seeds() {
             addresses: vec!["127.0.0.1:2380".into()],
         },
     };
-    let mut version1 = hello(1).encode_version1().to_vec();
-    // Feature level 1, which today's encoder never claims.
-    version1[12] = 1;
     let welcome = Answer::Welcome(Welcome {
         cluster: CLUSTER,
         member: MEMBERS[0],
         config: Membership::of(MEMBERS),
     });
     seed(&[0], &[hello(2).encode(), hello(3).encode(), hello(1).encode()]);
-    seed(&[0], &[version1.into(), hello(2).encode()]);
     seed(&[0], &[Hello::inquiry(3, Vec::new()).encode(), welcome.encode()]);
     seed(&[1], &[Answer::from(&Refusal::Lane).encode()]);
 }

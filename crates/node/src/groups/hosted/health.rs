@@ -54,16 +54,12 @@ impl Hosted {
         self.is_present(id) && self.peer(id).is_some_and(|peer| peer.is_healthy)
     }
 
-    /// Whether a replica is healthy and has applied this entry. For version 0.1.2, storing it has to suffice.
+    /// Whether a replica is healthy and has applied this entry.
     pub(super) fn has_applied(&self, node: &Node, id: NodeId, index: Index) -> bool {
         self.is_healthy(id)
             && match self.peer(id) {
                 None => node.applied() >= index,
-                Some(peer) if self.view.answers_probes(peer.replica.host) => peer.applied >= index,
-                Some(_) => node
-                    .raft()
-                    .peers()
-                    .any(|(other, peer)| other == id && peer.matched >= index),
+                Some(peer) => peer.applied >= index,
             }
     }
 

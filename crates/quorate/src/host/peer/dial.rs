@@ -9,14 +9,14 @@ use std::time::Duration;
 
 use quorate_base::{Backoff, NodeId};
 use quorate_node::event::Event;
-use quorate_node::handshake::{Answer, Stranger, Verdict};
+use quorate_node::handshake::{Answer, Stranger, UPGRADE_PATH, Verdict};
 use quorate_node::repair::RepairEvent;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use super::frame::WriteBuffer;
-use super::inquire::exchange;
+use super::inquire::{exchange, old_release};
 use super::link::{ConnectedAddress, LaneLock};
 use super::links::Dialing;
 use super::outbox::{Item, Outbox};
@@ -408,14 +408,7 @@ impl Greeter {
     async fn greet(&self, address: &str) -> Result<Connection, Failed> {
         let (links, myself) = (&self.shared.links, &self.shared.myself);
         let hello = links.greeting(myself, self.peer, self.lane);
-        let (mut stream, mut answer) = self.send(address, &hello.encode_with(&links.history())).await?;
-        // The first release accepts only protocol 1 at feature level 1.
-        if refuses_protocol(&answer) {
-            let older = self.send(address, &hello.encode_version1()).await?;
-            if !refuses_protocol(&older.1) {
-                (stream, answer) = older;
-            }
-        }
+        let (stream, answer) = self.send(address, &hello.encode_with(&links.history())).await?;
         match answer {
             Answer::Accepted => Ok(Connection {
                 stream,
@@ -424,9 +417,14 @@ impl Greeter {
             Answer::Refused { verdict, why } => Err(match verdict {
                 Verdict::Final => Failed::ForGood(why),
                 Verdict::Removed => Failed::Removed,
-                Verdict::Retry | Verdict::Protocol => {
+                Verdict::Retry => {
                     links.note_temporary_refusal();
                     Failed::Now(format!("refused: {why}"))
+                }
+                // Version 0.1.0 may speak only protocol 1.
+                Verdict::Protocol => {
+                    links.note_temporary_refusal();
+                    Failed::Now(format!("refused: {why}. Note that {UPGRADE_PATH}"))
                 }
             }),
             Answer::Welcome(_) => Err(Failed::Now("unexpected handshake response".to_owned())),
@@ -450,24 +448,18 @@ impl Greeter {
                     stranger.relation(),
                 )));
             }
-            match (answer.refuses_a_copy(&head), answer) {
-                (true, Answer::Refused { why, .. }) => Err(Failed::Copy(why)),
-                (_, answer) => Ok((stream, answer)),
+            match answer {
+                Answer::Refused { why, .. } if Answer::refuses_a_copy(&head) => Err(Failed::Copy(why)),
+                // The lock is still held: a greeting at another address would make the peer drop this connection.
+                Answer::Accepted if self.shared.has_reached_old_release(address).await => {
+                    Err(Failed::Now(old_release()))
+                }
+                answer => Ok((stream, answer)),
             }
         };
         let answered = timeout(TIMEOUT, answered).await;
         answered.unwrap_or_else(|_| Err(Failed::Now("no response".to_owned())))
     }
-}
-
-fn refuses_protocol(answer: &Answer) -> bool {
-    matches!(
-        answer,
-        Answer::Refused {
-            verdict: Verdict::Protocol,
-            ..
-        }
-    )
 }
 
 #[cfg(test)]

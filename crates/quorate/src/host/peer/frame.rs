@@ -12,7 +12,7 @@
 //! ```
 //!
 //! **Groups.** All traffic of groups other than 0 is in envelopes (`quorate_node::groups`). Any other frame that
-//! names such a group is counted and skipped unread, as earlier releases do with envelopes.
+//! names such a group is counted and skipped unread.
 //!
 //! The checksum does not cover the length. So after a loss of bytes a connection can promise a frame that
 //! takes in all later ones and never ends. Therefore a frame that has begun must make progress, and a

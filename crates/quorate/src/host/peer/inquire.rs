@@ -5,7 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, Welcome, answer_len};
+use quorate_node::handshake::{ANSWER_HEAD, Answer, Hello, UPGRADE_PATH, Welcome, answer_len};
 use quorate_node::rejoin::{Question, Reply};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
@@ -49,26 +49,45 @@ pub(crate) async fn inquire(
         .unwrap_or_else(|_| Err("no response".to_owned()))
 }
 
-/// Asks the process at `address` on behalf of one that looks for its place. An earlier release tells its
-/// membership, whatever the question is.
+/// Asks the process at `address` on behalf of one that looks for its place.
 ///
 /// # Errors
-/// As [`inquire`].
+/// As [`inquire`], and if the process runs a release before 0.4.0.
 pub(crate) async fn ask(
     transport: &dyn Transport,
     address: &str,
     question: Question,
     own: Vec<String>,
 ) -> Result<Reply, String> {
+    let reply = ask_any_release(transport, address, question, own).await?;
+    reply.ok_or_else(old_release)
+}
+
+/// Why this node does not use a process that it has connected to.
+pub(super) fn old_release() -> String {
+    format!("it runs a release that is too old, and {UPGRADE_PATH}")
+}
+
+/// Like [`ask`], but returns `None` for the reply of a release before 0.4.0.
+pub(super) async fn ask_any_release(
+    transport: &dyn Transport,
+    address: &str,
+    question: Question,
+    own: Vec<String>,
+) -> Result<Option<Reply>, String> {
     let asking = async {
         let connecting = transport.connect(address);
         let mut stream = connecting.await.map_err(|error| error.to_string())?;
         let (head, body) = round_trip(&mut stream, &question.greeting(own).encode()).await?;
         if Reply::body_len(&head).is_some() {
-            return Reply::decode(body).map_err(|error| error.to_string());
+            let received = ANSWER_HEAD + body.len();
+            let reply = Reply::decode(body).map_err(|error| error.to_string())?;
+            // Replies of 0.2.0 and 0.3.0 lack the last fields.
+            return Ok((received >= reply.encode().len()).then_some(reply));
         }
         match Answer::decode(&head, body).map_err(|error| error.to_string())? {
-            Answer::Welcome(welcome) => Ok(Reply::Member(welcome.into())),
+            // Releases up to 0.1.2 take every question for a plain inquiry.
+            Answer::Welcome(_) => Ok(None),
             Answer::Refused { why, .. } => Err(format!("refused: {why}")),
             Answer::Accepted => Err("unexpected handshake response".to_owned()),
         }

@@ -95,14 +95,6 @@ impl KnownPeersFile {
     pub(crate) async fn admit(&self, from: NodeId, hello: &Hello) -> Result<(), Refusal> {
         let wait_for = {
             let mut state = self.state();
-            // Protocol 1 shows no data directory. A peer whose directory is on record must show it again, or
-            // the loss of its data would go unnoticed.
-            if hello.is_version1() {
-                return match state.peers.known(from) {
-                    Some(_) => Err(Refusal::Protocol { theirs: 1 }),
-                    None => Ok(()),
-                };
-            }
             if state.peers.admit(from, hello)? == Changed::MustSave {
                 state.version += 1;
                 (state.soon, state.urgent) = (state.version, state.version);

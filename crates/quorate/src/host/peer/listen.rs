@@ -7,11 +7,10 @@ use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_base::{GroupId, Index, NodeId};
 use quorate_env::JoinSet;
 use quorate_node::event::Event;
-use quorate_node::handshake::{Answer, Hello, Refusal, Stranger, Verdict};
+use quorate_node::handshake::{Answer, Hello, OLDEST_RELEASE_LEVEL, Refusal, Stranger, Verdict};
 use quorate_node::history::History;
 use quorate_node::known_peers::durable_term;
 use quorate_node::message::PeerMessage;
@@ -296,6 +295,11 @@ impl Listener {
             return Err(OTHER_KIND.to_owned());
         }
         let hello = hello.and_then(|hello| certified.map(|()| hello));
+        // Unlike other greetings, a question always has the highest level that its sender's release supports.
+        let hello = hello.and_then(|hello| match Question::of(&hello) {
+            Some(_) if hello.features < OLDEST_RELEASE_LEVEL => Err(Refusal::OldRelease),
+            _ => Ok(hello),
+        });
         if let Ok(hello) = &hello
             && let Some(question) = Question::of(hello)
         {
@@ -317,9 +321,9 @@ impl Listener {
         {
             *verdict = Verdict::Retry;
         }
-        let bytes = match (&hello, &answered) {
-            (Ok(hello), Err(refusal)) => answer.encode_refusal(refusal, hello.features),
-            _ => answer.encode(),
+        let bytes = match &answered {
+            Err(refusal) => answer.encode_refusal(refusal),
+            Ok(_) => answer.encode(),
         };
         let written = write_flushed(stream, &bytes).await;
         match (hello, answered) {
@@ -363,9 +367,10 @@ impl Listener {
         }
         // While this member tries to reach a clone's original, another may succeed and stop the clone. A record of
         // the clone's start would then evict the original, although the clone has never taken part.
+        let probes = async { tokio::try_join!(self.refuse_old_release(hello), self.refuse_clone(hello)) };
         let probed = tokio::select! {
             biased;
-            probed = self.refuse_clone(hello) => probed,
+            probed = probes => probed.map(drop),
             read = stream.read_u8() => return read.and(Ok(Err(Refusal::NotAPeer))),
         };
         if probed.is_err() {
@@ -467,11 +472,7 @@ pub(crate) async fn read_greeting(
     loop {
         let needs = match Hello::needs(&bytes) {
             Ok(needs) if needs == bytes.len() => {
-                let bytes = Bytes::from(bytes);
-                if let Some(hello) = Hello::decode_version1(&bytes) {
-                    return Ok((Ok(hello), History::default()));
-                }
-                return Ok(match Hello::decode_with_history(bytes) {
+                return Ok(match Hello::decode_with_history(bytes.into()) {
                     Ok((hello, history)) => (Ok(hello), history),
                     Err(refusal) => (Err(refusal), History::default()),
                 });

@@ -30,6 +30,7 @@ mod links;
 pub(crate) mod listen;
 mod outbox;
 pub(crate) mod own_addresses;
+mod releases;
 pub(crate) mod requests;
 mod strangers;
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_env::JoinSet;
 use quorate_node::handshake::{Hello, Refusal, Stranger};
-use quorate_node::history::{HISTORY_LEVEL, History};
+use quorate_node::history::History;
 use quorate_node::rejoin::{Question, Reply, View};
 use quorate_node::repair::RepairEvent;
 use tokio::time::timeout;
@@ -54,12 +54,8 @@ impl Listener {
             return Ok(());
         }
         let is_original = |view: &View| {
-            let is_other_process = match view.nonce {
-                Some(nonce) => hello.info.nonces.last() != Some(&nonce),
-                None => hello.features >= HISTORY_LEVEL,
-            };
             (view.cluster, view.member) == (hello.cluster, hello.from)
-                && is_other_process
+                && view.nonce.as_ref() != hello.info.nonces.last()
                 && Stranger::of(&view.history, &self.links.history()).is_none()
         };
         let mut probes = JoinSet::new();
@@ -84,9 +80,7 @@ impl Listener {
         };
         // Silence usually means that the member has moved, but not while this node is connected to it. A joining node
         // loses nothing by waiting, and could never join if it recorded a clone of the leader.
-        let must_answer = self.links.config().voters.is_empty()
-            && self.links.is_connected(hello.from)
-            && hello.features >= HISTORY_LEVEL;
+        let must_answer = self.links.config().voters.is_empty() && self.links.is_connected(hello.from);
         let (limit, unanswered) = if must_answer {
             (REQUIRED_PROBE_TIMEOUT, Err(Refusal::NotRecorded))
         } else {

@@ -180,9 +180,8 @@ async fn only_a_final_refusal_ends_the_node() {
     for end in [wiped, removed] {
         let (listener, address) = listen().await;
         let mut bench = bench(address);
-        // The dialer tries two protocol versions.
-        let protocols = [2, 1].map(|theirs| Refusal::Protocol { theirs });
-        for refusal in [Refusal::NotRecorded, protocols[0], protocols[1], end] {
+        let protocol = Refusal::Protocol { theirs: 2 };
+        for refusal in [Refusal::NotRecorded, protocol, Refusal::OldRelease, end] {
             let (mut stream, _) = accept(&listener).await;
             stream.write_all(&Answer::from(&refusal).encode()).await.unwrap();
         }
