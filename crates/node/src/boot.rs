@@ -8,7 +8,6 @@ use quorate_raft::{EntryShape, HardState, Membership, Raft, Restored, SnapMeta};
 use quorate_wal::Record;
 use thiserror::Error;
 
-use crate::changes::MEMBERSHIP_LEVEL;
 use crate::codec::DecodeError;
 use crate::config::NodeConfig;
 use crate::entry;
@@ -16,6 +15,7 @@ use crate::event::MachineOp;
 use crate::node::{Node, Start};
 use crate::repair::{RepairSetup, other_voters};
 use crate::stored::{LogStart, Origin, decode_state};
+use crate::upgrade::MEMBERSHIP_LEVEL;
 
 mod begun;
 mod survey;

@@ -16,11 +16,8 @@ use crate::event::{ChangeError, ChangeRefusal, Nanos, Reason, Token};
 use crate::message::{PeerMessage, RequestId};
 use crate::outbox::Outbox;
 use crate::seen::Seen;
-use crate::upgrade::Levels;
+use crate::upgrade::{Levels, MEMBERSHIP_LEVEL};
 use crate::witness::WITNESS_LEVEL;
-
-/// The feature level from which on the members understand membership changes.
-pub const MEMBERSHIP_LEVEL: u32 = 2;
 
 /// The changes under way, and what the driver knows of the membership.
 #[derive(Debug)]

@@ -8,25 +8,12 @@ use quorate_raft::Membership;
 
 use crate::event::Nanos;
 use crate::repair::detector::Comparison;
+pub use crate::repair::detector::Standing;
 
 /// How long an outvoted member waits to learn whether the others agree with each other.
 const MAX_UNDECIDED: Nanos = 10_000_000_000;
 /// How many hashes of each member wait for their counterpart.
 const MAX_SAMPLES: usize = 16;
-
-/// What the hashes mean for this member's state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Standing {
-    /// It may be that of a majority.
-    Plausible,
-    /// It is not, and the next hashes will show whether the others agree. It must not be read meanwhile.
-    InDoubt,
-    /// It has to be repaired. The repair decides whether independent copies outvote it.
-    Diverged,
-    /// No majority can have one state, so a repair could never finish. The member must stop.
-    NoMajority,
-}
 
 /// The recent hashes of this member and its peers.
 #[derive(Debug, Default)]

@@ -7,8 +7,8 @@ use quorate_raft::{Change, Membership, SnapMeta, WriteId};
 use quorate_wal::Record;
 
 pub use crate::failure::{ChangeError, ChangeRefusal, Failure, Reason};
-use crate::full_disk::Space;
 use crate::message::PeerMessage;
+pub use crate::message::StreamId;
 
 /// The caller's name for a request; unique within one run of the node.
 pub type Token = u64;
@@ -16,9 +16,17 @@ pub type Token = u64;
 /// Nanoseconds on the driver's monotonic clock.
 pub type Nanos = u64;
 
-/// The number of a snapshot transfer. The sender never uses one again, even after a restart. The receiver
-/// counts its own for the staging file.
-pub type StreamId = u64;
+/// Whether the disk has room for the log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub enum Space {
+    /// No shortage is known.
+    #[default]
+    Ok,
+    /// The disk is full, and the log uses its reserve. Writes should be refused; deletes may be served.
+    Low,
+    /// The reserve is nearly used up. This node takes no proposals.
+    Out,
+}
 
 /// What the driver tells a node.
 #[derive(Clone, Debug)]

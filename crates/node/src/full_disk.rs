@@ -19,21 +19,9 @@ use quorate_marks::reached;
 use quorate_raft::{Body, Message, Priority, Raft, RoleKind};
 
 use crate::entry;
-use crate::event::{Nanos, Reason, StreamId};
+use crate::event::{Nanos, Reason, Space, StreamId};
 use crate::message::{PeerMessage, SnapshotOutcome};
 use crate::outbox::Outbox;
-
-/// Whether the disk has room for the log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub enum Space {
-    /// No shortage is known.
-    #[default]
-    Ok,
-    /// The disk is full, and the log uses its reserve. Writes should be refused; deletes may be served.
-    Low,
-    /// The reserve is nearly used up. This node takes no proposals.
-    Out,
-}
 
 /// The first and the longest pause between two attempts to transfer leadership, in election timeouts.
 const PAUSES: (Nanos, Nanos) = (2, 128);

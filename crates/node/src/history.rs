@@ -9,10 +9,9 @@
 //! becomes false, so a history may be outdated or have gaps without being wrong. That is why it need not be written
 //! atomically with the log: what a crash loses makes a comparison [`Relation::Unknown`], and never a conflict.
 //!
-//! `tracker` keeps a running node's history up to date, and `file` stores it.
+//! `file` stores a history, and the crate's `history_tracker` keeps that of a running node up to date.
 
 mod file;
-pub(crate) mod tracker;
 
 use std::collections::BTreeMap;
 
@@ -22,7 +21,6 @@ use quorate_raft::Raft;
 use crate::codec::{DecodeError, Put, Reader, length};
 
 pub use file::{FILE, HistoryFile};
-pub use tracker::HistoryStatus;
 
 /// From this feature level on, leaders choose random numbers, and handshakes carry histories.
 pub const HISTORY_LEVEL: u32 = 6;
@@ -52,6 +50,23 @@ impl Relation {
     pub fn is_conflict(self) -> bool {
         matches!(self, Relation::Forked | Relation::Unrelated)
     }
+}
+
+/// What a node knows about its history and its peers'.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct HistoryStatus {
+    /// The history ID. A cluster has none until its upgrade is finalized.
+    pub id: Option<u64>,
+    /// The members at whose addresses a process of a conflicting history was found.
+    pub conflicts: BTreeMap<NodeId, Relation>,
+    /// This member has bootstrapped alone, and another cluster with its cluster ID lists its address. It serves
+    /// nothing meanwhile, since it is probably that cluster's founder and has lost its data.
+    pub is_suspended: bool,
+    /// Its state was copied from another member's, and no comparison has confirmed it yet.
+    pub is_copy: bool,
+    /// Its state has differed from another member's, and no comparison has confirmed it since.
+    pub is_disputed: bool,
 }
 
 /// Committed entries of one term. The term may have more, before and after them.
@@ -139,7 +154,7 @@ impl History {
 
     /// Adds the committed entries of this log. If they contradict the history, the log was rewritten, for example by
     /// a salvage, and the list begins again.
-    fn observe(&mut self, raft: &Raft) {
+    pub(crate) fn observe(&mut self, raft: &Raft) {
         let (log, mut end, mut seen) = (raft.log(), raft.commit(), Vec::new());
         while seen.len() < MAX_EPOCHS
             && let Some(term) = log.term_at(end).filter(|term| *term > Term::ZERO)
@@ -161,7 +176,7 @@ impl History {
 
     /// Takes the ID and the numbers of a leader whose history does not conflict with this one, and the terms that a
     /// snapshot has skipped. Entries that this member has not seen committed are left out.
-    fn learn_from(&mut self, leader: &History) {
+    pub(crate) fn learn_from(&mut self, leader: &History) {
         let Some(end) = self.last().map(|last| last.index) else {
             return;
         };
@@ -176,7 +191,7 @@ impl History {
     }
 
     /// Gives the last term its number, as its leader. `id` is used if the history has none.
-    fn number_last_term(&mut self, number: u64, id: u64) {
+    pub(crate) fn number_last_term(&mut self, number: u64, id: u64) {
         assert!(number != 0 && id != 0, "0 means that there is no number");
         let epoch = self
             .epochs
@@ -193,7 +208,7 @@ impl History {
     }
 
     /// Whether both say the same, except for how far the last term has come. The log has that after a restart.
-    fn has_same_terms(&self, other: &History) -> bool {
+    pub(crate) fn has_same_terms(&self, other: &History) -> bool {
         let start = |epoch: &Epoch| (epoch.term, epoch.first, epoch.number);
         self.id == other.id && self.epochs.iter().map(start).eq(other.epochs.iter().map(start))
     }

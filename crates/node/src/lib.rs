@@ -26,7 +26,7 @@
 //! | client sessions, for the state machines of both drivers | [`session`] |
 //! | sampled hashes of the members' states | [`divergence`] |
 //! | comparing the members' states, and rebuilding a damaged one | [`repair`] |
-//! | which history the entries belong to; what may be deleted | [`history`]; [`displaced`] |
+//! | which history the entries belong to; what may be deleted | [`history`], `history_tracker`; [`displaced`] |
 //! | when to turn to a witness | [`witness`] |
 //! | many groups on one host | [`groups`] |
 
@@ -50,6 +50,7 @@ pub mod groups;
 pub mod handshake;
 mod hanging;
 pub mod history;
+mod history_tracker;
 pub mod known_peers;
 mod lease;
 pub mod message;
@@ -81,19 +82,17 @@ mod writes;
 
 pub use about::About;
 pub use boot::{Boot, BootError, Survey, begun};
-pub use changes::MEMBERSHIP_LEVEL;
 pub use codec::DecodeError;
 pub use config::NodeConfig;
 pub use conflicts::ConflictKey;
 pub use event::{
-    ChangeError, ChangeRefusal, Effects, Event, Failure, LogOp, MachineOp, Reason, SnapshotOp, StageOp,
-    ToApply,
+    ChangeError, ChangeRefusal, Effects, Event, Failure, LogOp, MachineOp, Reason, SnapshotOp, Space,
+    StageOp, ToApply,
 };
-pub use full_disk::Space;
 pub use message::{PeerMessage, RequestId, SnapshotOutcome};
 pub use node::Node;
 pub use snapshot::staging;
 pub use snapshot::staging::Staging;
 pub use snapshot::transfer_in;
 pub use status::Status;
-pub use upgrade::{FINALIZE_AFTER, Upgrade};
+pub use upgrade::{FINALIZE_AFTER, MEMBERSHIP_LEVEL, Upgrade};

@@ -5,7 +5,11 @@ use bytes::Bytes;
 use quorate_base::{Index, LogId, Term};
 use quorate_raft::{Change, ChangeEnd, Message, SnapMeta};
 
-use crate::event::{Reason, StreamId};
+use crate::failure::Reason;
+
+/// The number of a snapshot transfer. The sender never uses one again, even after a restart. The receiver
+/// counts its own for the staging file.
+pub type StreamId = u64;
 
 /// One frame between two members of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -28,7 +28,7 @@ use crate::event::{Effects, Event, Failure, Nanos, Reason, StageOp, Token};
 use crate::fill::Appends;
 use crate::full_disk::FullDisk;
 use crate::hanging::{Hanging, held_by_others};
-use crate::history::tracker::Tracker;
+use crate::history_tracker::Tracker;
 use crate::lease::Lease;
 use crate::message::PeerMessage;
 use crate::outbox::Outbox;

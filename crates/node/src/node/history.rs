@@ -5,8 +5,8 @@ use quorate_base::{DamageKind, LogId, NodeId, Term};
 
 use super::Node;
 use crate::event::{Event, Nanos};
-use crate::history::tracker::Tracker;
 use crate::history::{HISTORY_LEVEL, History, Provenance, Relation};
+use crate::history_tracker::Tracker;
 
 impl Node {
     /// Makes the node track its history and the source of its state, beginning with what the driver has saved. Call

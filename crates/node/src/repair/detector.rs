@@ -8,7 +8,6 @@ use quorate_raft::Membership;
 use quorate_raft::quorum::has_quorum;
 
 use super::Sources;
-use crate::divergence::Standing;
 
 /// What a comparison shows about one member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -21,6 +20,20 @@ pub(crate) enum Finding {
     Disputed,
     /// A quorum of independent copies has another state.
     Outvoted,
+}
+
+/// What the hashes mean for this member's state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Standing {
+    /// It may be that of a majority.
+    Plausible,
+    /// It is not, and the next hashes will show whether the others agree. It must not be read meanwhile.
+    InDoubt,
+    /// It has to be repaired. The repair decides whether independent copies outvote it.
+    Diverged,
+    /// No majority can have one state, so a repair could never finish. The member must stop.
+    NoMajority,
 }
 
 /// What is known about the state of `member`.

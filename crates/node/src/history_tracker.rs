@@ -16,9 +16,9 @@ use quorate_marks::reached;
 use quorate_raft::quorum::{has_quorum, has_quorum_with_witness};
 use quorate_raft::{Raft, RoleKind};
 
-use super::{HISTORY_LEVEL, History, Provenance, Relation};
 use crate::event::Nanos;
 use crate::handshake::mix;
+use crate::history::{HISTORY_LEVEL, History, HistoryStatus, Provenance, Relation};
 use crate::repair::{RepairOp, Sources};
 
 const SECOND: Nanos = 1_000_000_000;
@@ -26,23 +26,6 @@ const SECOND: Nanos = 1_000_000_000;
 const ANNOUNCE_INTERVAL: Nanos = 10 * SECOND;
 /// A suspension ends this long after the other cluster's last attempt to connect. Members retry within 1.5 s.
 const SUSPENSION: Nanos = 10 * SECOND;
-
-/// What a node knows about its history and its peers'.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct HistoryStatus {
-    /// The history ID. A cluster has none until its upgrade is finalized.
-    pub id: Option<u64>,
-    /// The members at whose addresses a process of a conflicting history was found.
-    pub conflicts: BTreeMap<NodeId, Relation>,
-    /// This member has bootstrapped alone, and another cluster with its cluster ID lists its address. It serves
-    /// nothing meanwhile, since it is probably that cluster's founder and has lost its data.
-    pub is_suspended: bool,
-    /// Its state was copied from another member's, and no comparison has confirmed it yet.
-    pub is_copy: bool,
-    /// Its state has differed from another member's, and no comparison has confirmed it since.
-    pub is_disputed: bool,
-}
 
 /// Which state has differed from another member's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
