@@ -173,7 +173,6 @@ impl Boot {
     }
 
     /// The last entry that the log has dropped.
-    #[doc(hidden)]
     pub fn base(&self) -> Index {
         self.mark
             .as_ref()

@@ -12,12 +12,10 @@ use crate::stored::LogStart;
 
 /// Data that a repair has replaced.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum Displaced<'a> {
     /// A state machine's files. The member keeps its ID and its log, and follows the cluster's leader.
     State(DamageKind),
     /// Such files, after a snapshot or a repair has replaced them with another member's state.
-    #[doc(hidden)]
     Replaced {
         /// They, or the state that replaced them, have differed from another member's.
         is_disputed: bool,
@@ -46,7 +44,6 @@ pub enum Displaced<'a> {
 
 /// What is known about the files in a data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Content {
     /// No entry was ever written, or neither a log nor a state is left.
     Nothing,
@@ -97,7 +94,6 @@ pub fn may_delete(data: Displaced<'_>) -> bool {
 }
 
 /// What becomes of a state that a snapshot or a repair replaces.
-#[doc(hidden)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Disposal {
     /// [`may_delete`] allows its deletion.

@@ -77,7 +77,6 @@ impl StateHashes {
     }
 
     /// The peers that differ from this member, each with the first entry at which it did.
-    #[doc(hidden)]
     pub fn differing(&self) -> &BTreeMap<NodeId, Index> {
         &self.differing
     }

@@ -274,7 +274,6 @@ fn union(ours: &[Epoch], theirs: &[Epoch]) -> Option<Vec<Epoch>> {
 
 /// Where a member's data comes from. Members store this, and announce it to each other.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Provenance {
     /// The history of its log.
     pub history: History,

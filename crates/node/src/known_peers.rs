@@ -218,7 +218,6 @@ impl KnownPeers {
 
     /// Refuses a peer's recorded start, and those that follow from it, as a [`Refusal::Duplicate`]. Returns whether
     /// that is new.
-    #[doc(hidden)]
     pub fn revoke(&mut self, peer: NodeId) -> bool {
         let known = self.peers.get_mut(&peer);
         known.is_some_and(|known| std::mem::replace(&mut known.nonce, REVOKED) != REVOKED)

@@ -2,6 +2,9 @@
 //! [`Effects`] come out. The driver has the disk, the network, the clock and the state machine. There are two
 //! drivers, the runtime in `quorate` and the simulator in `quorate-sim`, and both run this code.
 //!
+//! **This crate is internal.** Any release may change it, so programs use `quorate` instead. The types that `quorate`
+//! re-exports are part of that crate's API, and only they are marked `#[non_exhaustive]`.
+//!
 //! | what | where |
 //! | --- | --- |
 //! | the boundary | [`event`], [`message`]; [`NodeConfig`], [`Status`] |
@@ -61,7 +64,6 @@ mod reads;
 pub mod rejoin;
 pub mod repair;
 mod retention;
-#[doc(hidden)]
 pub mod rollback;
 pub mod salvage;
 mod seen;
@@ -70,7 +72,6 @@ mod snapshot;
 mod stalled_machine;
 mod status;
 pub mod stored;
-#[doc(hidden)]
 pub mod supervisor;
 mod tail;
 mod timers;

@@ -347,7 +347,6 @@ impl Node {
 
     /// Returns a member that the driver must disconnect and [refuse](crate::known_peers::KnownPeers::revoke). It is
     /// returned again if another of its messages arrives.
-    #[doc(hidden)]
     pub fn take_rollback(&mut self) -> Option<Rollback> {
         self.rollbacks.take()
     }

@@ -38,7 +38,6 @@ const SILENCE: Nanos = 5;
 
 /// How many repairs may begin within a period. A member that needs more stops.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairLimit {
     /// The number of repairs.
     pub count: u32,
@@ -55,7 +54,6 @@ impl RepairLimit {
 
 /// What a driver has found on its disk, and its settings.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RepairSetup {
     /// The record of earlier runs.
     pub ledger: Ledger,
@@ -68,7 +66,6 @@ pub struct RepairSetup {
     /// The result of [`staging::staged`](crate::staging::staged).
     pub staged: Option<LogId>,
     /// The state machine receives a snapshot directly into its new state, so that nothing is stored twice.
-    #[doc(hidden)]
     pub has_sink: bool,
 }
 
@@ -144,7 +141,6 @@ impl RepairObstacle {
 
 /// The state of a repair.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RepairProgress {
     /// Its cause.
     pub damage: Damage,
@@ -160,7 +156,6 @@ pub struct RepairProgress {
 
 /// What the driver has to carry out, after the node's [`Effects`](crate::Effects).
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum RepairOp {
     /// Send this message. It may be lost.
     Send(NodeId, RepairMessage),
@@ -200,7 +195,6 @@ pub enum RepairOp {
 
 /// What the driver tells the node.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum RepairEvent {
     /// A message from a peer.
     Message(NodeId, RepairMessage),

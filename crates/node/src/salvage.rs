@@ -41,7 +41,6 @@ struct Found {
 
 /// What can be kept of a log, and what cannot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Salvaged {
     /// The records of a log that begins at the state machine's last entry and ends with `kept`.
     pub records: Vec<Record>,

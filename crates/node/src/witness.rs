@@ -35,7 +35,6 @@ const COMMITTED_LEVEL: u32 = 7;
 /// A request to the store. The driver must answer it with [`Node::step_witness`](crate::Node::step_witness) within a few
 /// seconds, unless a later request has replaced it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Request {
     /// Identifies the reply.
     pub number: u64,

@@ -25,7 +25,6 @@ pub const RESHAPE_LEVEL: u32 = 5;
 
 /// A change of the catalog. Each can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Command {
     /// Creates a group.
     Create {

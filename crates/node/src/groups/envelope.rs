@@ -34,7 +34,6 @@ const PROVENANCE: u8 = 33;
 
 /// A frame from one member of a group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Envelope {
     /// The group, or [`HOST`].
     pub group: GroupId,
@@ -48,7 +47,6 @@ pub struct Envelope {
 
 /// What an [`Envelope`] carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Content {
     /// A message for the receiver's node.
     Message(PeerMessage),

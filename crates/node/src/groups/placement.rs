@@ -14,7 +14,6 @@ const LABEL_VERSION: u8 = 1;
 
 /// One member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Replica {
     /// Its ID within the group.
     pub id: NodeId,

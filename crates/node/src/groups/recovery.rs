@@ -21,7 +21,6 @@ use crate::stored::state_record;
 
 /// The decision that a group continues from one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Recovery {
     /// That replica.
     pub source: Replica,

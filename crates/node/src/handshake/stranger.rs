@@ -12,7 +12,6 @@ const UNRELATED: u8 = 8;
 
 /// The refusal of a dialler whose history conflicts with the listener's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum Stranger {
     /// See [`Relation::Forked`].
     #[error(

@@ -29,7 +29,6 @@ const UNDISPUTED_LEN: u64 = 1;
 
 /// The content of the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HistoryFile {
     /// The cluster.
     pub cluster: u64,
@@ -82,7 +81,6 @@ impl HistoryFile {
     }
 
     /// Whether the file records a dispute about the present state, or is unreadable and may have recorded one.
-    #[doc(hidden)]
     pub fn may_be_disputed(disk: &dyn Disk) -> bool {
         match HistoryFile::load(disk) {
             Ok(file) => {

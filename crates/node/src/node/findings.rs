@@ -24,7 +24,6 @@ impl Node {
     }
 
     /// Judges this member's state by the sampled hashes. The driver treats [`Standing::Diverged`] as damage.
-    #[doc(hidden)]
     pub fn judge_samples(&mut self, now: Nanos, hashes: &mut StateHashes) -> Standing {
         self.confirm_copy_by(hashes);
         let standing = hashes
@@ -38,7 +37,6 @@ impl Node {
     }
 
     /// Whether a quorum has had this member's hash, since the last peer began to differ.
-    #[doc(hidden)]
     pub fn is_confirmed_by(&self, hashes: &StateHashes) -> bool {
         let since = hashes.differing().values().copied().max().unwrap_or(Index::ZERO);
         let comparison = hashes.comparison(self.raft.config(), self.raft.id(), since);

@@ -89,7 +89,6 @@ impl Node {
 
     /// What becomes of a state that is replaced now, or was replaced earlier. A confirmation or a dispute changes this,
     /// and is followed by [`RepairOp::SaveHistory`].
-    #[doc(hidden)]
     pub fn disposal(&self) -> Disposal {
         // A disputed state may be the only right one, even if it has become corrupt since.
         let is_disputed = self.history.as_ref().is_some_and(|it| it.has_disputed_state());
@@ -197,7 +196,6 @@ impl Node {
     }
 
     /// Asks again for a snapshot that has found the disk full. Nothing else shows whether it fits by now.
-    #[doc(hidden)]
     pub fn recheck_space(&mut self, now: Nanos) {
         self.now = self.now.max(now);
         self.full_disk.ask_for_snapshot(&self.raft, &mut self.out);

@@ -36,14 +36,12 @@ impl Node {
 
     /// Whether this process runs at its address in the membership. If not, it may be a copy beside its original, and
     /// takes part in no quorum that needs the witness.
-    #[doc(hidden)]
     pub fn set_registered(&mut self, is_registered: bool) {
         self.is_registered = is_registered;
     }
 
     /// A peer's process runs, but accepts no connection yet. Only it could tell that this node has started on a recent copy,
     /// so the first takeover waits a little longer.
-    #[doc(hidden)]
     pub fn await_starting_peer(&mut self) {
         if let Some(client) = &mut self.witness {
             client.await_starting_peer();
@@ -51,13 +49,11 @@ impl Node {
     }
 
     /// Has the record read and written now. Returns a ticket for [`has_checked_witness`](Node::has_checked_witness).
-    #[doc(hidden)]
     pub fn check_witness(&mut self) -> u64 {
         self.witness.as_mut().map_or(0, |client| client.check())
     }
 
     /// Whether the status reflects the check with this ticket, or no check is possible.
-    #[doc(hidden)]
     pub fn has_checked_witness(&self, ticket: u64) -> bool {
         !self.is_registered
             || self
@@ -68,7 +64,6 @@ impl Node {
 
     /// Prepares a shutdown, so that any half with all committed entries can continue later. Returns false for as long as
     /// that needs more steps.
-    #[doc(hidden)]
     pub fn leave_witness(&mut self) -> bool {
         let mut has_left = true;
         self.with_witness(|client, cx| has_left = client.leave(cx));

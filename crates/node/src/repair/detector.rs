@@ -24,7 +24,6 @@ pub(crate) enum Finding {
 
 /// What the hashes mean for this member's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Standing {
     /// It may be that of a majority.
     Plausible,

@@ -6,7 +6,6 @@ use crate::codec::{DecodeError, Put, Reader};
 
 /// A message of a repair. The damaged member numbers its attempts, the *rounds*.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RepairMessage {
     /// The damaged member asks for a [`Report`]. This also keeps the receiver's view open.
     Poll(u64),
@@ -39,7 +38,6 @@ pub enum RepairMessage {
 
 /// What a voter has for a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Report {
     /// It is under repair itself.
     Damaged,

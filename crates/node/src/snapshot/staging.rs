@@ -241,7 +241,6 @@ impl Staging {
     }
 
     /// Stages only what the state machine's sink does not take.
-    #[doc(hidden)]
     pub fn with_sink(self, sink: Option<Box<dyn SnapshotSink>>) -> Staging {
         let sink = Sink(Mutex::new(sink));
         Staging { sink, ..self }

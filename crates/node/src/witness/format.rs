@@ -7,7 +7,6 @@ use quorate_raft::witness::{Cover, Record};
 
 /// One version of the record. `to_string` gives its stored form.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Stored {
     /// The history ID of the cluster that has created it.
     pub history: u64,

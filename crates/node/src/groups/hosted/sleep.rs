@@ -20,7 +20,6 @@ use crate::node::Node;
 
 /// Whether a replica's timers run.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Activity {
     /// They run.
     #[default]
