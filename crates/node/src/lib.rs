@@ -2,6 +2,9 @@
 //! [`Effects`] come out. The driver has the disk, the network, the clock and the state machine. There are two
 //! drivers, the runtime in `quorate` and the simulator in `quorate-sim`, and both run this code.
 //!
+//! **This crate is internal.** Any release may change it, so programs use `quorate` instead. The types that `quorate`
+//! re-exports are part of that crate's API, and only they are marked `#[non_exhaustive]`.
+//!
 //! | what | where |
 //! | --- | --- |
 //! | the boundary | [`event`], [`message`]; [`NodeConfig`], [`Status`] |
@@ -26,7 +29,7 @@
 //! | client sessions, for the state machines of both drivers | [`session`] |
 //! | sampled hashes of the members' states | [`divergence`] |
 //! | comparing the members' states, and rebuilding a damaged one | [`repair`] |
-//! | which history the entries belong to; what may be deleted | [`history`]; [`displaced`] |
+//! | which history the entries belong to; what may be deleted | [`history`], `history_tracker`; [`displaced`] |
 //! | when to turn to a witness | [`witness`] |
 //! | many groups on one host | [`groups`] |
 
@@ -50,6 +53,7 @@ pub mod groups;
 pub mod handshake;
 mod hanging;
 pub mod history;
+mod history_tracker;
 pub mod known_peers;
 mod lease;
 pub mod message;
@@ -60,7 +64,6 @@ mod reads;
 pub mod rejoin;
 pub mod repair;
 mod retention;
-#[doc(hidden)]
 pub mod rollback;
 pub mod salvage;
 mod seen;
@@ -69,7 +72,6 @@ mod snapshot;
 mod stalled_machine;
 mod status;
 pub mod stored;
-#[doc(hidden)]
 pub mod supervisor;
 mod tail;
 mod timers;
@@ -81,19 +83,17 @@ mod writes;
 
 pub use about::About;
 pub use boot::{Boot, BootError, Survey, begun};
-pub use changes::MEMBERSHIP_LEVEL;
 pub use codec::DecodeError;
 pub use config::NodeConfig;
 pub use conflicts::ConflictKey;
 pub use event::{
-    ChangeError, ChangeRefusal, Effects, Event, Failure, LogOp, MachineOp, Reason, SnapshotOp, StageOp,
-    ToApply,
+    ChangeError, ChangeRefusal, Effects, Event, Failure, LogOp, MachineOp, Reason, SnapshotOp, Space,
+    StageOp, ToApply,
 };
-pub use full_disk::Space;
 pub use message::{PeerMessage, RequestId, SnapshotOutcome};
 pub use node::Node;
 pub use snapshot::staging;
 pub use snapshot::staging::Staging;
 pub use snapshot::transfer_in;
 pub use status::Status;
-pub use upgrade::{FINALIZE_AFTER, Upgrade};
+pub use upgrade::{FINALIZE_AFTER, MEMBERSHIP_LEVEL, Upgrade};

@@ -28,7 +28,7 @@ use crate::event::{Effects, Event, Failure, Nanos, Reason, StageOp, Token};
 use crate::fill::Appends;
 use crate::full_disk::FullDisk;
 use crate::hanging::{Hanging, held_by_others};
-use crate::history::tracker::Tracker;
+use crate::history_tracker::Tracker;
 use crate::lease::Lease;
 use crate::message::PeerMessage;
 use crate::outbox::Outbox;
@@ -347,7 +347,6 @@ impl Node {
 
     /// Returns a member that the driver must disconnect and [refuse](crate::known_peers::KnownPeers::revoke). It is
     /// returned again if another of its messages arrives.
-    #[doc(hidden)]
     pub fn take_rollback(&mut self) -> Option<Rollback> {
         self.rollbacks.take()
     }

@@ -12,8 +12,8 @@ use crate::message::PeerMessage;
 use crate::repair::RepairMessage;
 use crate::wire::{self, Frame};
 
-/// The group of envelopes for a host itself and for its group 0. Earlier releases would close the connection on
-/// an unknown frame of group 0.
+/// The group of envelopes for a host itself and for its group 0. An unknown frame of group 0 closes the connection, but an
+/// unknown envelope is skipped.
 pub const HOST: GroupId = GroupId(u64::MAX);
 
 const MESSAGE: u8 = 1;
@@ -34,7 +34,6 @@ const PROVENANCE: u8 = 33;
 
 /// A frame from one member of a group to another.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Envelope {
     /// The group, or [`HOST`].
     pub group: GroupId,
@@ -48,7 +47,6 @@ pub struct Envelope {
 
 /// What an [`Envelope`] carries.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Content {
     /// A message for the receiver's node.
     Message(PeerMessage),
@@ -158,7 +156,8 @@ impl Envelope {
             Content::Beat(beat) => {
                 put(BEAT, &[beat.epoch, beat.leaders]);
                 head.put_u8(beat.is_healthy.into());
-                head.put_u8(beat.answers_probes.into());
+                // Without this flag, 0.4.0 assumes that the host answers no probes and inquiries.
+                head.put_u8(true.into());
             }
             Content::Transfer { term, to } => put(TRANSFER, &[term.0, to.map_or(0, |to| to.0)]),
             Content::StateHash { index, hash, asks } => {
@@ -212,7 +211,6 @@ impl Envelope {
                 epoch: reader.u64()?,
                 leaders: reader.u64()?,
                 is_healthy: reader.bool()?,
-                answers_probes: !reader.is_empty() && reader.bool()?,
             }),
             TRANSFER => Content::Transfer {
                 term: reader.term()?,

@@ -8,7 +8,6 @@ use quorate_raft::{Input, Priority, RoleKind};
 use super::Node;
 use crate::displaced::{Displaced, Disposal, may_delete};
 use crate::event::{Failure, MachineOp, Nanos, Reason, SnapshotOp, StageOp, StreamId};
-use crate::history::HISTORY_LEVEL;
 use crate::repair::audit::{self, Round};
 use crate::repair::detector::Finding;
 use crate::repair::source::Offers;
@@ -40,7 +39,7 @@ pub(super) struct Repairs {
     /// The last entry after which an audit has disputed this member's state. Earlier samples cannot confirm it.
     pub disputed_at: Index,
     pub ops: Vec<RepairOp>,
-    /// One of many groups does not learn its peers' feature levels. An older peer skips a report that it does not know.
+    /// The node is one of many groups on its host.
     pub is_hosted: bool,
     /// The log is being compacted although the state machine is stopped.
     pub is_trimming: bool,
@@ -90,7 +89,6 @@ impl Node {
 
     /// What becomes of a state that is replaced now, or was replaced earlier. A confirmation or a dispute changes this,
     /// and is followed by [`RepairOp::SaveHistory`].
-    #[doc(hidden)]
     pub fn disposal(&self) -> Disposal {
         // A disputed state may be the only right one, even if it has become corrupt since.
         let is_disputed = self.history.as_ref().is_some_and(|it| it.has_disputed_state());
@@ -198,7 +196,6 @@ impl Node {
     }
 
     /// Asks again for a snapshot that has found the disk full. Nothing else shows whether it fits by now.
-    #[doc(hidden)]
     pub fn recheck_space(&mut self, now: Nanos) {
         self.now = self.now.max(now);
         self.full_disk.ask_for_snapshot(&self.raft, &mut self.out);
@@ -259,7 +256,6 @@ impl Node {
             _ => {}
         }
         let (is_healthy, me) = (!self.repairs.is_repairing, self.raft.id());
-        let is_hosted = self.repairs.is_hosted;
         let is_unreadable = self
             .repair()
             .is_some_and(|it| it.damage.kind() != DamageKind::Diverged);
@@ -292,7 +288,7 @@ impl Node {
                     RepairMessage::Inspect { target, .. } => target,
                     _ => from,
                 };
-                let report = if is_unreadable && (is_hosted || cx.levels.of(to) >= Some(HISTORY_LEVEL)) {
+                let report = if is_unreadable {
                     Report::Unreadable
                 } else {
                     Report::Damaged
