@@ -25,7 +25,7 @@ MODULES = [
     *(f"crates/quorate/src/host/{name}.rs" for name in ("executor", "executor/pooled", "pool", "wakers", "work")),
 ]
 # What those files import from their surroundings.
-STAND_INS = r"\b(?:quorate_env|quorate|quorate_node::\w+|tokio::(?:runtime|task)|crate::(?:error|group::status|data_dir::lock))::|\bcrate::(?=Error|is_simulated)"
+STAND_INS = r"\b(?:quorate_env|quorate|quorate_dir::lock|quorate_node::\w+|tokio::(?:runtime|task)|crate::(?:error|status))::|\bcrate::(?=Error|is_simulated)"
 # Thresholds that `Options` does not set, and that a store of a few hundred keys would never reach.
 CONSTANTS = [("store/view/count.rs", "SPAN_ROWS", 8), ("rules/range.rs", "SHARE", 32), ("store/reserve.rs", "STEP", 32 << 10)]
 LAYERS = {"buffered": "Buffered", "backend": "Backend", "checked": "ChecksummedFile"}

@@ -13,11 +13,6 @@ impl Node {
         self.raft.log().config_at(self.raft.commit()).level
     }
 
-    /// The feature level that a peer showed in its last handshake.
-    pub fn peer_features(&self, peer: NodeId) -> Option<u32> {
-        self.changes.levels.of(peer)
-    }
-
     /// Sets how long all members must have supported a level before this node, as the leader, finalizes the
     /// upgrade to it. With `None`, that takes an [`Event::Reconfigure`](crate::Event::Reconfigure) that raises the
     /// level.

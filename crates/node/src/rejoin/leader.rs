@@ -43,7 +43,6 @@ pub enum Denial {
 
 /// What the leader has found out about a place.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Evidence {
     /// The nonce in the request.
     pub nonce: u64,
@@ -59,7 +58,6 @@ pub struct Evidence {
 
 /// The ID for an applicant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Grant {
     /// The ID.
     pub id: NodeId,

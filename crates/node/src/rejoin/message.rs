@@ -13,7 +13,7 @@ use quorate_raft::Membership;
 
 use super::Denial;
 use crate::codec::{DecodeError, Put, Reader, length};
-use crate::handshake::{ANSWER_HEAD, FEATURE_LEVEL, Hello, Welcome};
+use crate::handshake::{ANSWER_HEAD, FEATURE_LEVEL, Hello};
 use crate::history::History;
 
 const TAG: u8 = 6;
@@ -34,7 +34,6 @@ const DENIALS: [Denial; 9] = [
 
 /// What a process asks at a peer address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Question {
     /// What is running there?
     Survey,
@@ -73,7 +72,6 @@ impl Question {
 
 /// What an applicant's data directory holds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Data {
     /// No log entry, and no sign that it ever had one.
     #[default]
@@ -86,7 +84,6 @@ pub enum Data {
 
 /// A process whose node has not started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Applicant {
     /// A random number that identifies this attempt to start.
     pub nonce: u64,
@@ -118,7 +115,6 @@ pub struct Applicant {
 
 /// A running member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct View {
     /// Its cluster.
     pub cluster: u64,
@@ -134,8 +130,6 @@ pub struct View {
     pub leads: bool,
     /// It has a record of a data directory of the member at the asker's address.
     pub knows_asker: bool,
-    /// It runs a release that tells only its membership. This is not sent.
-    pub is_legacy: bool,
     /// The nonce of its start. Release 0.2.0 sends none.
     pub nonce: Option<u64>,
     /// Its history. Release 0.2.0 sends none.
@@ -144,23 +138,8 @@ pub struct View {
     pub is_damaged: bool,
 }
 
-impl From<Welcome> for View {
-    fn from(welcome: Welcome) -> View {
-        View {
-            cluster: welcome.cluster,
-            member: welcome.member,
-            config: welcome.config,
-            // It may have data.
-            has_served: true,
-            is_legacy: true,
-            ..View::default()
-        }
-    }
-}
-
 /// The reply to a [`Question`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reply {
     /// A member is running there.
     Member(View),

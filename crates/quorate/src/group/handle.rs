@@ -18,7 +18,6 @@ use crate::config::Config;
 use crate::error::{
     ChangeError, CheckpointError, PeerRequestError, ProposeError, ReadError, Reason, TransferError,
 };
-use crate::group::driver::ENVELOPE_LEVEL;
 use crate::group::events::{Events, Publisher};
 use crate::group::inbox::{Done, Inbox, Request};
 use crate::group::log_reader::{LogAccess, LogReader};
@@ -480,8 +479,7 @@ impl<S: StateMachine> Handle<S> {
     /// leader to do that. Returns when this node knows of another leader, or at once if it takes `to` for the leader.
     ///
     /// # Errors
-    /// If no leader is known, `to` is no voter, or nobody took over within two election timeouts. A follower cannot
-    /// ask in a cluster of feature level 1, and a leader of release 0.1.1 ignores its request.
+    /// If no leader is known, `to` is no voter, or nobody took over within two election timeouts.
     pub async fn transfer(&self, to: Option<NodeId>) -> Result<(), TransferError> {
         let before = self.status();
         if before.stopping {
@@ -490,9 +488,6 @@ impl<S: StateMachine> Handle<S> {
         let leader = before.leader.ok_or(TransferError::NotLeader(None))?;
         let voters = &before.membership.voters;
         match to {
-            _ if !before.is_leader() && before.membership.level < ENVELOPE_LEVEL => {
-                return Err(TransferError::NotLeader(Some(leader)));
-            }
             Some(id) if id == leader => {
                 // One of many groups would otherwise hand over to its preferred leader.
                 self.shared.inbox.request(Request::Transfer(to));

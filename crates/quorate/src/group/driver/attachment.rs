@@ -27,7 +27,7 @@ use crate::host::peer::Inbound;
 use crate::membership::{Member, Membership};
 pub(crate) use hosted::HostedReplica;
 pub(super) use hosted::{defer_completions, end_turn, observe_host, yield_leadership};
-pub(crate) use root::{ENVELOPE_LEVEL, Root};
+pub(crate) use root::Root;
 pub(super) use root::{maintain, send_held};
 
 /// See the module.

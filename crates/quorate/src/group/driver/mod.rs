@@ -34,7 +34,6 @@ mod witness;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use quorate_base::{NodeId, StateMachine};
 use quorate_node::Node;
@@ -46,7 +45,7 @@ use crate::error::Fatal;
 use crate::group::handle::Shared;
 use crate::host::disk_thread::DiskThread;
 use crate::host::work::catch_task_panic;
-pub(crate) use attachment::{Attachment, ENVELOPE_LEVEL, HostedReplica, Root};
+pub(crate) use attachment::{Attachment, HostedReplica, Root};
 use context::Context;
 use install::Install;
 pub(crate) use machine::{DirectoryGuard, Machine, Sharing};

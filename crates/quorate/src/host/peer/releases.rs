@@ -8,10 +8,10 @@
 use std::time::Duration;
 
 use quorate_env::JoinSet;
+use quorate_net::Transport;
 use quorate_node::handshake::{Hello, OLDEST_RELEASE_LEVEL, Refusal};
 use quorate_node::rejoin::Question;
 use tokio::time::timeout;
-use quorate_net::Transport;
 
 use super::inquire::ask_any_release;
 use super::links::Dialing;

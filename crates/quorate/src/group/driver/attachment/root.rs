@@ -21,12 +21,6 @@ use crate::host::disk_thread::{DiskOp, DiskThread};
 use crate::host::peer::{Inbound, Links, Network, is_commit};
 use crate::metrics::Metrics;
 
-/// Below this feature level a peer may run release 0.1.0, which closes the connection on an envelope.
-pub(crate) const ENVELOPE_LEVEL: u32 = 2;
-
-/// A peer below this feature level does not know [`Content::Durable`], and may log that it has skipped a frame.
-const DURABLE_LEVEL: u32 = 5;
-
 /// How often the leader records what its followers have, and every member looks after its log.
 const MAINTENANCE_INTERVAL: Nanos = 1_000_000_000;
 
@@ -111,9 +105,6 @@ impl Root {
         let voters: Vec<_> = members.filter(|(id, _)| raft.config().is_voter(*id)).collect();
         for (id, matched) in followers() {
             links.note(id, raft.term(), matched.min(raft.commit()));
-            if node.peer_features(id) < Some(DURABLE_LEVEL) {
-                continue;
-            }
             for &(member, durable) in voters.iter().filter(|(member, _)| *member != id) {
                 let (nonce, index) = (links.nonce_of(member).unwrap_or(0), durable.min(raft.commit()));
                 self.send_content(node, id, Content::Durable { member, nonce, index });
@@ -171,12 +162,9 @@ impl Root {
     }
 
     pub(super) fn send_content(&self, node: &Node, to: NodeId, content: Content) {
-        let raft = node.raft();
-        if raft.config().level >= ENVELOPE_LEVEL {
-            let _ = self
-                .links
-                .send_envelope(to, Envelope::new(HOST, raft.id(), to, content));
-        }
+        let _ = self
+            .links
+            .send_envelope(to, Envelope::new(HOST, node.raft().id(), to, content));
     }
 }
 
