@@ -1,4 +1,4 @@
-// Command chains reports which certificate chains etcd accepts. The tests in crates/quorate/src/host/tls/chains run it.
+// Command chains reports which certificate chains etcd accepts. The tests in crates/net/src/tls/chains run it.
 //
 // It reads chains as JSON from standard input, and presents each in two handshakes on loopback: as a client's and as
 // a server's. The verifying side is configured by etcd's own transport package. For each chain it prints one line:
