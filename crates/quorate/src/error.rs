@@ -5,6 +5,7 @@
 
 use quorate_base::{Index, NodeId};
 pub use quorate_node::event::{ChangeError, ChangeRefusal, Reason};
+use quorate_node::supervisor::{Cause, Fault};
 use thiserror::Error;
 
 /// Why a running node ended by itself. The process should exit with a code other than 0. Everything that was
@@ -23,15 +24,15 @@ pub enum Fatal {
     Peers(String),
     /// The state machine could not write or replace its state.
     #[error("stopped because the state machine failed: {0}")]
-    Machine(String),
+    Machine(Fault),
     /// The node found an error in its own data.
     #[error("stopped: {0}")]
     Node(String),
     /// Another member refused this node for good. This data directory is not the one that the member knew,
     /// has lost data, or was founded with other members than the cluster. Or the node itself found that its data
     /// was deleted, moved or replaced while it ran. It must not be restarted automatically.
-    #[error("this node is stopping because it must not take part in the cluster: {0}")]
-    Refused(String),
+    #[error("{REFUSED}: {}", .0.explain())]
+    Refused(Fault),
     /// This node was removed from the cluster for good. It has no more use for its data directory.
     #[error("the member has been permanently removed from the cluster")]
     Removed,
@@ -43,6 +44,26 @@ pub enum Fatal {
     /// node's tokio runtime was shut down.
     #[error("stopped after a panic: {0}")]
     Panic(String),
+}
+
+const REFUSED: &str = "this node is stopping because it must not take part in the cluster";
+
+impl Fatal {
+    /// The state machine has failed, although its data is not known to be damaged.
+    pub(crate) fn machine(why: String) -> Fatal {
+        Fatal::Machine(Fault::new(Cause::Storage, why))
+    }
+
+    /// The cause, and this error's message without remedies. Which of those apply depends on the supervisor.
+    pub(crate) fn fault(&self) -> Fault {
+        match self {
+            Fatal::Refused(fault) => Fault::new(fault.cause.clone(), format!("{REFUSED}: {fault}")),
+            Fatal::Machine(fault) => Fault::new(fault.cause.clone(), self),
+            Fatal::Removed => Fault::new(Cause::Removed, self),
+            Fatal::Log(_) | Fatal::Stage(_) | Fatal::Peers(_) => Fault::new(Cause::Storage, self),
+            Fatal::Node(_) | Fatal::DiskHangs | Fatal::Panic(_) => Fault::new(Cause::Failed, self),
+        }
+    }
 }
 
 /// Why a proposal has no answer of the state machine.

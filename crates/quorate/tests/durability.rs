@@ -256,7 +256,7 @@ async fn a_reported_failure_stops_the_node_and_a_restart_applies_the_command_aga
     let index = handle.status().last_log.index;
     assert!(index > first);
     let expected = format!("applying entry {index}: the table is unreadable");
-    let is_expected = |fatal| matches!(fatal, Fatal::Machine(why) if why == expected);
+    let is_expected = |fatal| matches!(fatal, Fatal::Machine(why) if why.evidence == expected);
     assert!(is_expected(fate(running).await));
     assert!(is_expected(fate(start_fragile(true).await.1).await));
 

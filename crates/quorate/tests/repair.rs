@@ -209,7 +209,7 @@ impl Cluster {
 
     async fn failure(&mut self, id: u8) -> String {
         match fate(self.members.remove(&id).unwrap().1).await {
-            Fatal::Machine(why) => why,
+            Fatal::Machine(why) => why.evidence,
             other => panic!("{other}"),
         }
     }

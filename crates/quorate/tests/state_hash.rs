@@ -140,7 +140,7 @@ impl Cluster {
         };
         let subject = format!("the state of member {id} has diverged");
         assert!(why.starts_with(&subject), "{why}");
-        why
+        why.evidence
     }
 
     /// Checks that the remaining members work, and stops them.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
+use quorate::rejoin::{Cause, Fault};
 use quorate::{Absence, Audit, CompareError, Fatal, Verdict};
 use quorate_admin::Missing;
 use quorate_admin::repair::Comparison;
@@ -150,9 +151,12 @@ pub(crate) async fn check_at_start(cluster: &Arc<Cluster>) -> Result<(), Fatal> 
             Ok(audit) => match &audit.verdict {
                 Verdict::Outliers(outliers) if outliers.contains(&cluster.id()) => {
                     if !cluster.can_repair_store() {
-                        return Err(Fatal::Refused(format!(
-                            "its keys differ from those of the other members. {}",
-                            remedy(cluster, cluster.id())
+                        return Err(Fatal::Refused(Fault::new(
+                            Cause::Diverged,
+                            format!(
+                                "its keys differ from those of the other members. {}",
+                                remedy(cluster, cluster.id())
+                            ),
                         )));
                     }
                     has_differed = true;

@@ -1,5 +1,8 @@
 //! Puts causes and remedies into words. Each remedy is one sentence.
 
+use std::fmt;
+use std::ops::Deref;
+
 use quorate_base::NodeId;
 
 use super::{Cause, Outage, Remedy};
@@ -21,13 +24,27 @@ pub struct Advice {
     pub message: String,
 }
 
-/// A cause, and what has shown it.
+/// A cause, and what has shown it. As text, it is the evidence.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fault {
     /// The cause.
     pub cause: Cause,
     /// What has shown it, in words for an operator.
     pub evidence: String,
+}
+
+impl fmt::Display for Fault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.evidence)
+    }
+}
+
+impl Deref for Fault {
+    type Target = str;
+
+    fn deref(&self) -> &str {
+        &self.evidence
+    }
 }
 
 impl Fault {

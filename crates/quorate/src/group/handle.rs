@@ -51,8 +51,6 @@ pub(crate) struct Shared<S: StateMachine> {
     pub mailboxes: Mutex<Vec<Arc<Mailbox<S>>>>,
     pub log: Arc<LogAccess>,
     pub repair: RepairState,
-    /// Why the node has ended, if its error does not show that.
-    pub fault: std::sync::Mutex<Option<quorate_node::supervisor::Fault>>,
     /// That cluster may be the successor of this one.
     pub met_other_cluster: tokio::sync::Notify,
     /// A [`Rejoin`](crate::rejoin::Rejoin) looks for that successor, so the node need not.
@@ -115,7 +113,6 @@ impl<S: StateMachine> Shared<S> {
             mailboxes: Mutex::default(),
             log: Arc::default(),
             repair: RepairState::default(),
-            fault: Default::default(),
             met_other_cluster: Default::default(),
             is_supervised: watch::Sender::default(),
             wiped_leader: AtomicU64::new(0),

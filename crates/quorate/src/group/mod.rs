@@ -3,7 +3,6 @@
 
 pub(crate) mod driver;
 pub(crate) mod events;
-mod fault;
 pub(crate) mod handle;
 pub(crate) mod inbox;
 pub(crate) mod log_reader;

@@ -14,6 +14,7 @@ use quorate_node::displaced::Disposal;
 use quorate_node::event::MachineOp;
 use quorate_node::groups::{Hosted, Label};
 use quorate_node::history::History;
+use quorate_node::supervisor::Fault;
 use quorate_node::{Boot, BootError, Node};
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
@@ -161,7 +162,11 @@ impl From<BootError> for OpenError {
 
 /// Names the group in an error about its replica. The remedy depends on the other replicas.
 fn explain(group: GroupId, mut fatal: Fatal) -> Fatal {
-    if let Fatal::Stage(why) | Fatal::Machine(why) | Fatal::Node(why) | Fatal::Panic(why) = &mut fatal {
+    if let Fatal::Stage(why)
+    | Fatal::Machine(Fault { evidence: why, .. })
+    | Fatal::Node(why)
+    | Fatal::Panic(why) = &mut fatal
+    {
         *why = format!("group {group}: {why}. `Groups::diagnose` names the remedy");
     }
     fatal
@@ -354,7 +359,7 @@ impl<S: StateMachine> Host<S> {
                 let kind = damage.kind().as_str();
                 tracing::error!(group = group.0, "the state is {kind}: rebuilding it from the log");
                 disk.set_aside(damage, nonce).map_err(|error| OpenError {
-                    fatal: Fatal::Machine(format!("cannot move its damaged state aside: {error}")),
+                    fatal: Fatal::machine(format!("cannot move its damaged state aside: {error}")),
                     damage: None,
                 })?;
                 self.metrics.repairs_started.add(1);
@@ -365,7 +370,7 @@ impl<S: StateMachine> Host<S> {
             opened => opened?,
         };
         let is_disputed = dispute::resume(&**disk, &mut machine).map_err(|error| OpenError {
-            fatal: Fatal::Machine(format!("cannot keep its disputed state: {error}")),
+            fatal: Fatal::machine(format!("cannot keep its disputed state: {error}")),
             damage: None,
         })?;
         // Setting a state aside ends its dispute.
@@ -392,7 +397,7 @@ impl<S: StateMachine> Host<S> {
             limit.count > 0 && boot.has_other_voter(label.id()),
         );
         let machine = (self.open)(group, machine_disk.clone()).map_err(|error| OpenError {
-            fatal: Fatal::Machine(format!("cannot open it: {error}")),
+            fatal: Fatal::machine(format!("cannot open it: {error}")),
             damage: Damage::of(&error).cloned(),
         })?;
         let setup = machine_disk.setup(&|name| self.config.data_dir.join(disk.full(name)), limit);

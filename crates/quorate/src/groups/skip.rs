@@ -303,7 +303,7 @@ fn try_to_save<S: StateMachine>(machine: &mut S) -> io::Result<Attempt> {
 }
 
 fn cannot_skip(error: io::Error) -> Fatal {
-    Fatal::Machine(format!(
+    Fatal::machine(format!(
         "the recovery cannot apply the log and save the state, and continues at the host's next start: {error}"
     ))
 }

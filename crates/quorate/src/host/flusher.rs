@@ -310,7 +310,7 @@ fn not_restored<S>(machine: Box<S>, at: LogId, error: &io::Error) -> Flushed<S> 
             let damage = Damage::new(damage.kind(), why);
             Flushed::NotRestored { machine, damage }
         }
-        None => Flushed::Failed(Fatal::Machine(why)),
+        None => Flushed::Failed(Fatal::machine(why)),
     }
 }
 
@@ -357,7 +357,7 @@ fn rebuild<S: StateMachine>(
                 "rebuilt the state at {at}, but reports {} as applied",
                 machine.applied()
             );
-            return Flushed::Failed(Fatal::Machine(why));
+            return Flushed::Failed(Fatal::machine(why));
         }
         Ok(digest) => RepairEvent::Rebuilt(Some(digest)),
         Err(error) if is_full(&error) => RepairEvent::NoSpace,
@@ -366,7 +366,7 @@ fn rebuild<S: StateMachine>(
             RepairEvent::Rebuilt(None)
         }
         Err(error) => {
-            return Flushed::Failed(Fatal::Machine(format!("rebuilding the state at {at}: {error}")));
+            return Flushed::Failed(Fatal::machine(format!("rebuilding the state at {at}: {error}")));
         }
     };
     Flushed::Rebuilt { machine, at, outcome }

@@ -27,8 +27,8 @@ use quorate_node::handshake::FEATURE_LEVEL;
 #[doc(hidden)]
 pub use quorate_node::supervisor::Wording;
 #[doc(inline)]
-pub use quorate_node::supervisor::{Advice, Cause};
-use quorate_node::supervisor::{Fault, Request, Supervisor, describe_cause};
+pub use quorate_node::supervisor::{Advice, Cause, Fault};
+use quorate_node::supervisor::{Request, Supervisor, describe_cause};
 use thiserror::Error;
 
 use crate::error::Fatal;

@@ -7,11 +7,10 @@ use quorate_node::Node;
 use quorate_node::event::Nanos;
 use quorate_node::history::{FILE, History, HistoryStatus, Provenance};
 use quorate_node::repair::RepairEvent;
-use quorate_node::supervisor::Cause;
+use quorate_node::supervisor::{Cause, Fault};
 
 use super::Context;
 use crate::error::Fatal;
-use crate::group::handle::Shared;
 use crate::host::flusher::FlushOp;
 
 /// See the module.
@@ -36,9 +35,9 @@ impl HistoryDriver {
     }
 
     /// Fails once the node has found its committed entries contradicted.
-    pub(super) fn check<S: StateMachine>(&mut self, shared: &Shared<S>) -> Result<(), Fatal> {
+    pub(super) fn check(&mut self) -> Result<(), Fatal> {
         match self.contradiction.take() {
-            Some(why) => Err(shared.refuse(Cause::Contradicted, why)),
+            Some(why) => Err(Fatal::Refused(Fault::new(Cause::Contradicted, why))),
             None => Ok(()),
         }
     }

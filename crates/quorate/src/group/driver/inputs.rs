@@ -157,7 +157,7 @@ impl<S: StateMachine> Driver<S> {
             Flushed::Restored { machine, at } => {
                 let applied = machine.applied();
                 if applied != at {
-                    return Err(Fatal::Machine(format!(
+                    return Err(Fatal::machine(format!(
                         "restored a snapshot at {at}, but reports {applied} as applied"
                     )));
                 }

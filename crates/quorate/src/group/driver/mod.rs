@@ -164,7 +164,7 @@ impl<S: StateMachine> Driver<S> {
     fn check_may_continue(&mut self, now: Nanos) -> Result<(), Fatal> {
         let cx = &mut self.cx;
         self.state_check.judge(cx, now, &mut self.repair)?;
-        self.repair.history.check(&cx.shared)?;
+        self.repair.history.check()?;
         match &self.removal {
             Some(removal) if removal.is_complete(cx, now) => Err(Fatal::Removed),
             _ => Ok(()),

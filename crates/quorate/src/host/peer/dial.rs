@@ -13,6 +13,7 @@ use quorate_net::attempts::Attempts;
 use quorate_node::event::Event;
 use quorate_node::handshake::{Answer, Stranger, UPGRADE_PATH, Verdict};
 use quorate_node::repair::RepairEvent;
+use quorate_node::supervisor::{Cause, Fault};
 use tokio::io::AsyncReadExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
@@ -207,7 +208,10 @@ impl Dialer {
         (self.shared.reports)(match end {
             Failed::Removed => Report::Failed(Fatal::Removed),
             Failed::ForGood(why) | Failed::Copy(why) | Failed::Now(why) | Failed::Nobody(why) => {
-                Report::Failed(Fatal::Refused(format!("member {peer:x} rejected it: {why}")))
+                Report::Failed(Fatal::Refused(Fault::new(
+                    Cause::Rejected,
+                    format!("member {peer:x} rejected it: {why}"),
+                )))
             }
         });
     }

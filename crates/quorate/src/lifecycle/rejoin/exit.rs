@@ -24,24 +24,11 @@ pub struct Exit {
     pub error: RejoinError,
 }
 
-pub(super) fn fault_of_fatal(fatal: &Fatal) -> Fault {
-    let cause = match fatal {
-        Fatal::Refused(why) => return Fault::new(Cause::Rejected, why),
-        Fatal::Removed => Cause::Removed,
-        Fatal::Log(_) | Fatal::Stage(_) | Fatal::Peers(_) | Fatal::Machine(_) => Cause::Storage,
-        Fatal::Node(_) | Fatal::DiskHangs | Fatal::Panic(_) => Cause::Failed,
-    };
-    Fault::new(cause, fatal)
-}
-
-/// [`Fatal`] is released and cannot get more variants, so a node records the exact cause beside it.
+/// Why this node has ended with that error.
 pub(super) fn fault_of_node<S: StateMachine>(node: &Handle<S>, fatal: &Fatal) -> Fault {
-    let mut fault = match (node.shared().fault(), fatal) {
-        (Some(fault), Fatal::Refused(_)) => fault,
-        (Some(fault), _) => Fault::new(fault.cause, fatal),
-        // The program itself has stopped the node.
-        (None, Fatal::Refused(why)) => Fault::new(Cause::Diverged, why),
-        (None, _) => fault_of_fatal(fatal),
+    let mut fault = match fatal {
+        Fatal::Refused(fault) => fault.clone(),
+        _ => fatal.fault(),
     };
     // A new ID does not help a member whose history conflicts with the cluster's.
     if fault.cause == Cause::Rejected && !node.repair_status().history.conflicts.is_empty() {
@@ -71,9 +58,7 @@ impl Rejoin {
     }
 
     pub(super) fn stopped(&self, mut fault: Fault, fatal: Fatal, status: &Status) -> Box<Exit> {
-        if matches!(fatal, Fatal::Refused(_)) {
-            fault.evidence = Fatal::Refused(fault.evidence).to_string();
-        }
+        fault.evidence = fatal.fault().evidence;
         let has_peers = status.membership.members.keys().ne([&status.id]);
         self.exit(fault, fatal.into(), has_peers)
     }
@@ -99,7 +84,7 @@ impl Rejoin {
         let loss = match (&loss.cause, &obstacle.cause) {
             // A later ID has its place, so it cannot simply be added.
             (Cause::Removed, Cause::NotReplaced) => Fault::new(Cause::NotReplaced, Fatal::Removed),
-            (Cause::Removed, _) => fault_of_fatal(&Fatal::Removed),
+            (Cause::Removed, _) => Fatal::Removed.fault(),
             _ => loss,
         };
         let mut exit = self.exit(loss, error, true);

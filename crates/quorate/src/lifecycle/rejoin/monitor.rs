@@ -12,6 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use super::survey::{self, Contacts};
 use super::{Cause, Rejoin, describe};
+use crate::error::Fatal;
 use crate::group::handle::Handle;
 use crate::host::work::Report;
 use crate::membership::Membership;
@@ -135,7 +136,7 @@ pub(crate) async fn stop_if_superseded<S: StateMachine>(
         cause = search => cause,
     };
     let fault = describe(cause, &node.status().membership.members);
-    node.shared().reports()(Report::Failed(node.shared().refuse(fault.cause, fault.evidence)));
+    node.shared().reports()(Report::Failed(Fatal::Refused(fault)));
 }
 
 /// Completes when the cluster's successor, or the leader of a fork, answers at the address of a member. Neither accepts

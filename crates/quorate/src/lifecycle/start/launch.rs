@@ -129,21 +129,14 @@ impl Site {
             let mut result = driver_result(task.join_next().await.expect("the driver was spawned"));
             drop((watch, search));
             if let Some(lost) = loss_behind(&result, watched, shutdown_timeout).await {
-                let fatal = data_loss(&ending.0, &lost);
-                tracing::error!(%fatal, "the failure was caused by lost data");
+                let fatal = data_loss(&lost);
+                tracing::error!(fatal = %fatal.fault(), "the failure was caused by lost data");
                 result = Err(fatal);
             }
-            let mut refusal = None;
-            if let Err(Fatal::Refused(why)) = &mut result {
-                // The node records its own findings, so any other refusal is a peer's.
-                let own = ending
-                    .0
-                    .fault()
-                    .filter(|fault| fault.cause != Cause::DamagedState);
-                let fault = refusal.insert(own.unwrap_or_else(|| Fault::new(Cause::Rejected, &why)));
-                *why = fault.explain();
-                ending.0.record_fault(fault.clone());
-            }
+            let refusal = match &result {
+                Err(Fatal::Refused(fault)) => Some(fault.clone()),
+                _ => None,
+            };
             let released = async {
                 // The driver's end has closed the threads' queues. The threads finish their work and release the
                 // directory.
@@ -215,7 +208,7 @@ impl Site {
                 shared.try_repair(Damage::new(DamageKind::Missing, why))
             };
             disk.watch(repair, repaired, move |lost| {
-                node.reports()(Report::Failed(data_loss(&node, &lost)));
+                node.reports()(Report::Failed(data_loss(&lost)));
             })
         });
         let failed = StartError::io("start the thread that watches the data directory");
@@ -338,17 +331,17 @@ fn driver_result(driver: Result<Result<(), Fatal>, JoinError>) -> Result<(), Fat
     match &result {
         Ok(()) => tracing::info!("stopped"),
         // Remedies are added later, since the member may not need an operator.
-        Err(fatal) => tracing::error!(%fatal, "stopped"),
+        Err(fatal) => tracing::error!(fatal = %fatal.fault(), "stopped"),
     }
     result
 }
 
-fn data_loss<S: StateMachine>(node: &Shared<S>, lost: &Path) -> Fatal {
+fn data_loss(lost: &Path) -> Fatal {
     let why = format!(
         "{} was deleted, moved or replaced while the node was running",
         lost.display()
     );
-    node.refuse(Cause::FilesLost, why)
+    Fatal::Refused(Fault::new(Cause::FilesLost, why))
 }
 
 /// The loss of data that explains a disk error. A write can fail before the watch's next check.
