@@ -1,6 +1,5 @@
 //! What a node tells its driver about feature levels and rolling upgrades.
 
-use quorate_base::NodeId;
 
 use super::Node;
 use crate::event::Nanos;
