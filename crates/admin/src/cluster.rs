@@ -70,9 +70,9 @@ choices! {
     Contact {
         /// It has sent its report.
         Reported,
-        /// It responds, but its version is too old to send a report.
-        OlderVersion,
         /// The responder cannot reach it or it is too busy to report, but another member is connected to it.
+        // Version 0.4.0 reports a member that is too busy to take the question under this name.
+        #[serde(alias = "older_version")]
         Indirect,
         /// It is down, hung or unreachable.
         #[default]

@@ -265,7 +265,7 @@ records! {
         /// The keys and values.
         #[serde(flatten)]
         pub preview: Preview,
-        /// Absent for etcd's keys, and from members before version 0.3.0.
+        /// Absent for etcd's keys.
         pub attributes: Option<Attributes>,
     }
 
@@ -303,7 +303,7 @@ records! {
         pub restored: Option<Blob>,
         /// Whether a value was cut.
         pub truncated: bool,
-        /// Its lease afterwards. Only version 0.1.2 restores keys with a lease.
+        /// Its lease afterwards. Always absent, because a revert restores no key with a lease.
         pub lease: Option<Id>,
     }
 

@@ -68,15 +68,14 @@ pub async fn call<C: Call>(cluster: &Cluster, request: &C) -> Result<C::Response
             )))
         }
         Err(Error::Rejected(status)) if status.code() == Code::Unimplemented => {
-            Err(Failure::refused(unsupported(cluster.client(), C::NAME).await))
+            Err(Failure::refused(unsupported(cluster.client()).await))
         }
         result => Ok(result?),
     }
 }
 
-/// The error for a call that the cluster's last endpoint does not know. For a server of Quorate, it names the version
-/// that added the call.
-pub async fn unsupported(cluster: &quorate_client::Cluster, call: &str) -> String {
+/// The error for a call that the cluster's last endpoint does not know.
+pub async fn unsupported(cluster: &quorate_client::Cluster) -> String {
     if let Some(endpoint) = cluster.endpoints().last()
         && !is_quorate(cluster, endpoint).await
     {
@@ -85,13 +84,7 @@ pub async fn unsupported(cluster: &quorate_client::Cluster, call: &str) -> Strin
              `quorate migrate` forwards its client addresses to etcd until the switchover."
         );
     }
-    let version = match call {
-        "repairs" | "scrub" | "services" | "upgrade" | "upgrade/finalize" => "0.2.0",
-        "keyspaces/end-session" | "revert/objects" | "revert/restore" => "0.2.0",
-        "witness" | "witness/add" | "witness/remove" => "0.3.0",
-        _ => "0.1.2",
-    };
-    format!("this server does not support the request; it needs Quorate {version} or later")
+    "this server does not support the request; it needs a later version of Quorate".to_owned()
 }
 
 /// Whether the options ask for JSON. These commands have none of etcdctl's other formats.

@@ -47,10 +47,6 @@ async fn ask_for_report(console: &Console, root: &Root, member: MemberInfo) -> M
     let received = now_millis();
     let (contact, error) = match &answer {
         Ok(_) => (Contact::Reported, None),
-        Err(Error::Unanswered(Unanswered::Unsupported)) => {
-            let why = "it runs a version before 0.1.2, which sends no report";
-            (Contact::OlderVersion, Some(why.to_owned()))
-        }
         Err(error @ Error::Unanswered(Unanswered::Timeout | Unanswered::Stopping)) => {
             (Contact::None, Some(error.to_string()))
         }
@@ -92,9 +88,6 @@ pub(crate) async fn transfer(ctx: &Context, request: TransferRequest) -> Result<
     let no_leader = quorate_member::Error::NotExecuted(quorate::Reason::NoLeader);
     let leader = handles.leader().ok_or(no_leader)?;
     match ctx.console.ask(&root, leader, TransferQuestion { to }).await {
-        Err(Error::Unanswered(Unanswered::Unsupported)) => Err(Error::Failed(
-            "the leader runs a version before 0.1.2; use `quorate move-leader`".into(),
-        )),
         Err(Error::Unanswered(why)) => Err(Error::Failed(format!(
             "the leader did not respond ({why}); leadership may or may not have moved"
         ))),

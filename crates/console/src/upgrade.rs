@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 
 use quorate_admin::upgrade::{FinalizeRequest, Upgrade, UpgradeRequest, UpgradeState};
 use quorate_base::NodeId;
-use quorate_member::{Root, Unanswered};
+use quorate_member::Root;
 use serde::{Deserialize, Serialize};
 
 use crate::doctor::duration;
@@ -24,7 +24,7 @@ pub(crate) async fn upgrade(ctx: &Context, _: UpgradeRequest) -> Result<Upgrade,
         match leaders {
             Some(Ok(leaders)) if leaders.supported_level >= upgrade.supported_level => upgrade = leaders,
             // A leader of an older version proves that the upgrade is not finalized. It reports on the one before.
-            Some(Ok(_) | Err(Error::Unanswered(Unanswered::Unsupported))) => {}
+            Some(Ok(_)) => {}
             _ => upgrade.stale = true,
         }
     }

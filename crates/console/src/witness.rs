@@ -88,7 +88,7 @@ pub(crate) fn assess(url: Option<String>, voters: usize, mut reports: Vec<Report
     let is_retired = reports.iter().any(|it| it.kind() == ProblemKind::Retired);
     let mut advice = Vec::from_iter(reports.iter().flat_map(|report| {
         let kind = match report.kind() {
-            // Members of 0.3.0 do not recognize a retired record.
+            // The members share the record, so none is told to delete it while one has found it retired.
             ProblemKind::Foreign | ProblemKind::Lost if is_retired => ProblemKind::Retired,
             kind => kind,
         };
@@ -260,7 +260,7 @@ impl ProblemKind {
     }
 }
 
-/// A member's answer. Members of 0.3.0 send and read only the view.
+/// A member's answer.
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Report {
     #[serde(flatten)]
@@ -269,18 +269,8 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// This alone interprets the texts of 0.3.0. They are spelled out because today's may change.
     fn kind(&self) -> ProblemKind {
-        self.problem_kind.unwrap_or(match self.view.problem.as_deref() {
-            Some("the location holds other data, or another cluster's record") => ProblemKind::Foreign,
-            Some("the record has been deleted" | "the record has been rolled back to an earlier version") => {
-                ProblemKind::Lost
-            }
-            Some("the store ignores conditional writes, so both halves of the cluster could win") => {
-                ProblemKind::UnsafeStore
-            }
-            _ => ProblemKind::Other,
-        })
+        self.problem_kind.unwrap_or(ProblemKind::Other)
     }
 }
 
@@ -347,15 +337,11 @@ mod tests {
     use super::*;
 
     /// A report as another member receives it.
-    fn report(problem: &str, problem_kind: Option<ProblemKind>) -> Report {
+    fn report(problem: &str, kind: ProblemKind) -> Report {
         let mut view = WitnessView::default();
         (view.id, view.name, view.problem) = (Id(u64::MAX), "n1".into(), Some(problem.into()));
-        let sent = Report { view, problem_kind };
-        let json = match problem_kind {
-            Some(_) => serde_json::to_string(&sent).unwrap(),
-            None => serde_json::to_string(&sent.view).unwrap(),
-        };
-        assert_eq!(serde_json::from_str::<WitnessView>(&json).unwrap(), sent.view);
+        let problem_kind = Some(kind);
+        let json = serde_json::to_string(&Report { view, problem_kind }).unwrap();
         serde_json::from_str(&json).unwrap()
     }
 
@@ -364,29 +350,25 @@ mod tests {
     }
 
     #[test]
-    fn the_fix_depends_on_the_text_only_in_a_report_of_an_earlier_release() {
+    fn the_fix_depends_on_the_kind_of_problem() {
         use WitnessProblem::*;
         let fix = |report| advice_for(vec![report]).remove(0).finding.fix.unwrap();
-        for (problem, is_released, expected) in [
-            (Foreign, true, "Delete s3://b/w only if"),
-            (Missing, true, "creates a new record"),
-            (RolledBack, true, "creates a new record"),
-            (Unconditional, true, "another store"),
-            (Conflict, true, "Check the store"),
-            (Unreachable(Foreign.to_string()), false, "Check the store"),
-            (Unregistered, false, "if it is a copy"),
-            (OwnCluster, false, "another store"),
-            (MatchesMissing("w.probe".into()), false, "upgrade the store"),
-            (NotAtomic("w.probe".into()), false, "upgrade the store"),
+        for (problem, expected) in [
+            (Foreign, "Delete s3://b/w only if"),
+            (Missing, "creates a new record"),
+            (RolledBack, "creates a new record"),
+            (Unconditional, "another store"),
+            (Conflict, "Check the store"),
+            (Unreachable(Foreign.to_string()), "Check the store"),
+            (Unregistered, "if it is a copy"),
+            (OwnCluster, "another store"),
+            (MatchesMissing("w.probe".into()), "upgrade the store"),
+            (NotAtomic("w.probe".into()), "upgrade the store"),
         ] {
             let (text, kind) = (problem.to_string(), ProblemKind::of(&problem, false));
             let moves = kind.fix("n1", "s3://b/w").1 == [(MoveWitness, None)];
             assert_eq!(moves, problem.is_unsafe_store(), "{problem:?}");
-            assert!(fix(report(&text, Some(kind))).contains(expected), "{problem:?}");
-            assert!(
-                !is_released || fix(report(&text, None)).contains(expected),
-                "{problem:?}"
-            );
+            assert!(fix(report(&text, kind)).contains(expected), "{problem:?}");
         }
         let later: Report = serde_json::from_str(r#"{"problem_kind": "new"}"#).unwrap();
         assert_eq!(later.kind(), ProblemKind::Other);
@@ -396,9 +378,9 @@ mod tests {
     fn no_member_is_told_to_delete_a_record_that_one_knows_to_be_retired() {
         let foreign = WitnessProblem::Foreign;
         let advice = advice_for(vec![
-            report(&foreign.to_string(), None),
-            report(&WitnessProblem::RolledBack.to_string(), None),
-            report(&foreign.to_string(), Some(ProblemKind::of(&foreign, true))),
+            report(&foreign.to_string(), ProblemKind::Foreign),
+            report(&WitnessProblem::RolledBack.to_string(), ProblemKind::Lost),
+            report(&foreign.to_string(), ProblemKind::of(&foreign, true)),
         ]);
         let remedies = Vec::from_iter(advice.into_iter().flat_map(|it| it.remedies));
         assert_eq!(

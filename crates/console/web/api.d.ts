@@ -176,8 +176,7 @@ export interface History {
   changes: Change[];
   next: number | null;
   deletions: Deletion[];
-  // Version 0.2.0 lacks this.
-  acls?: { revision: number; key: Base64; acl: string; with_data: boolean }[];
+  acls: { revision: number; key: Base64; acl: string; with_data: boolean }[];
   missing: Missing[];
 }
 export interface Deletion {
@@ -361,7 +360,7 @@ export interface Member {
   peer_urls: string[];
   report: MemberReport | null;
   error: string | null;
-  contact: "reported" | "older_version" | "indirect" | "none";
+  contact: "reported" | "indirect" | "none";
   clock_offset_ms: number | null;
 }
 export interface MemberReport {
@@ -547,10 +546,9 @@ export interface MemberRepairs {
   repairs: Repair[];
   recent: number;
   scrub: Scrub;
-  // `quorate ui` passes on the responses of version 0.2.0, which lack the rest.
-  kept?: KeptData[];
-  history_id?: Id | null;
-  conflicts?: Conflict[];
+  kept: KeptData[];
+  history_id: Id | null;
+  conflicts: Conflict[];
 }
 export interface KeptData {
   path: string;

@@ -1,5 +1,5 @@
 //! Why a request failed. Front ends match on the variants. As in `quorate_kv::Error`, the text and the
-//! [`Code`] are etcd's: members send both to each other, and version 0.1.0 passes them on to its clients.
+//! [`Code`] are etcd's: members send both to each other, and pass them on to their clients.
 //!
 //! A write whose outcome is unknown must never get an error that means "not executed".
 

@@ -8,7 +8,7 @@ use quorate::PeerRequest;
 use tokio::sync::mpsc;
 
 use crate::Handles;
-use crate::cluster::{consistency, members, peer_log, repair};
+use crate::cluster::{members, peer_log, repair};
 use crate::gate::auth;
 use crate::keyspaces::consul::checks;
 use crate::keyspaces::lag;
@@ -95,11 +95,6 @@ pub(crate) async fn serve(handles: Arc<Handles>, mut requests: mpsc::Receiver<Pe
                     let checked = auth::leader::check_root(&handles.gate, user).await;
                     encode_response(checked.map(|()| Bytes::new()))
                 }
-                Request::Hash { revision } => encode_response(
-                    consistency::hash(&handles.cluster, revision)
-                        .await
-                        .map_err(Refusal::Failed),
-                ),
                 Request::Attributes(member) => encode_response(Ok(members::on_attributes(
                     &handles.cluster,
                     received.from,

@@ -138,18 +138,6 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let DetailedPreview {
         preview, attributes, ..
     } = &mut detailed;
-    if preview.sample.iter().any(|difference| difference.lease.is_some()) {
-        return Err(Failure::refused(
-            "this member's version would restore keys with a lease, which can hand out a lock\n\
-             Upgrade the member, or revert a prefix without such keys.",
-        ));
-    }
-
-    if args.keyspace != Choice::Etcd && preview.reserved.count > 0 {
-        return Err(Failure::refused(
-            "this member's version can revert only etcd's keys; upgrade it",
-        ));
-    }
     let sampled = preview.sample.iter_mut().map(|difference| &mut difference.key);
     let listed = attributes
         .iter_mut()
@@ -160,12 +148,6 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         .chain(&mut preview.leased.keys)
         .for_each(|key| args.keyspace.strip(key));
     let preview = &detailed.preview;
-    if args.keyspace != Choice::Etcd && detailed.attributes.is_none() && preview.creates + preview.updates > 0
-    {
-        output::report(
-            "warning: this member's version does not show which ACLs, modes and flags the revert changes",
-        );
-    }
     let writes = !args.dry_run && preview.creates + preview.updates + preview.deletes > 0;
     let text = report::preview(&detailed, &prefix, backup.is_some(), args.resume.is_some());
     if !json {

@@ -154,9 +154,9 @@ impl Gateway {
             let frame = match cluster.admin_json(&name, kind, json, &on_progress).await {
                 Ok(json) if name == SessionRequest::NAME => Frame::Result(with_gateway(json, mode).into()),
                 Ok(json) => Frame::Result(json.into()),
-                Err(Error::Rejected(status)) if status.code() == Code::Unimplemented => Frame::Error(
-                    failure(status.code(), crate::admin::unsupported(&cluster, &name).await),
-                ),
+                Err(Error::Rejected(status)) if status.code() == Code::Unimplemented => {
+                    Frame::Error(failure(status.code(), crate::admin::unsupported(&cluster).await))
+                }
                 Err(Error::Rejected(status)) => Frame::Error(failure(status.code(), status.message())),
                 Err(error) => Frame::Error(failure(Code::Unavailable, error.to_string())),
             };

@@ -143,9 +143,6 @@ fn summary(cluster: &Cluster) -> String {
     if let Some(down) = down {
         return format!("Degraded: {leader} leads with a quorum, but there is no response from {down}.");
     }
-    if let Some(older) = names(cluster, |member| member.contact == Contact::OlderVersion) {
-        return format!("All members are running and {leader} leads; an older version runs on {older}.");
-    }
     match cluster.members.len() {
         1 => format!("{leader} is running as the only member."),
         members => format!("All {members} members are running, and {leader} leads."),
@@ -213,15 +210,6 @@ pub(crate) mod tests {
     fn verdict(members: &[Member], responder: u64) -> (Option<u64>, bool, String) {
         let cluster = assess(Id(7), Id(responder), members.to_vec(), false);
         (cluster.leader.map(|id| id.0), cluster.has_quorum, cluster.summary)
-    }
-
-    #[test]
-    fn older_members_count_towards_the_quorum_and_may_lead() {
-        let mut members = healthy(3);
-        silence(&mut members, 1, Contact::OlderVersion);
-        silence(&mut members, 2, Contact::OlderVersion);
-        let summary = "All members are running and n1 leads; an older version runs on n1, n2.";
-        assert_eq!(verdict(&members, 3), (Some(1), true, summary.into()));
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub(super) fn describe(cluster: &Cluster, check: &mut Check) {
     }
 }
 
-/// `None` for version 0.3.0 and earlier, which do not report their keys.
+/// `None` if the report lacks these settings.
 fn encryption(report: &MemberReport) -> Option<String> {
     let key = report.settings.get("backup-key-file")?.split_whitespace().next();
     Some(match key {

@@ -199,7 +199,7 @@ pub(super) fn connections(cluster: &Cluster, check: &mut Check) {
 pub(super) fn replication(evidence: &Evidence, check: &mut Check) {
     let cluster = &evidence.cluster;
     let leader = leaders_report(cluster);
-    // An older leader sends no report. Its followers know nearly the same commit index.
+    // The leader's report may be missing. Its followers know nearly the same commit index.
     let commit = reports(cluster).map(|(_, it)| it.raft.commit).max().unwrap_or(0);
     for member in cluster.members.iter().filter(|it| it.contact != Contact::None) {
         let (name, report) = (&member.name, member.report.as_ref());

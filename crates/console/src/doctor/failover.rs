@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_admin::Id;
-use quorate_admin::cluster::{Cluster, Contact, Member};
+use quorate_admin::cluster::{Cluster, Member};
 use quorate_admin::repair::RepairState;
 use quorate_base::NodeId;
 use quorate_member::{Lifecycle, Root, Unanswered};
@@ -79,7 +79,7 @@ fn voters(cluster: &Cluster) -> impl Iterator<Item = &Member> {
     members.filter(move |it| ids.contains(&it.id) && is_with_leader(cluster, it.id))
 }
 
-/// Probes the voters. Those of version 0.3.0 and earlier are left out, and judged by their reports alone.
+/// Probes the voters. One that does not answer counts as not current.
 pub(super) async fn probe(console: &Console, root: &Root, cluster: &Cluster) -> BTreeMap<Id, Probe> {
     if !cluster.has_quorum {
         return BTreeMap::new();
@@ -87,13 +87,10 @@ pub(super) async fn probe(console: &Console, root: &Root, cluster: &Cluster) -> 
     let peers = Vec::from_iter(voters(cluster).map(|it| it.id));
     let question = &ProbeQuestion { peers: peers.clone() };
     let ask = |id: Id| async move {
-        match console.ask(root, NodeId(id.0), question.clone()).await {
-            Err(Error::Unanswered(Unanswered::Unsupported)) => None,
-            answer => Some((id, answer.unwrap_or_default())),
-        }
+        let answer = console.ask(root, NodeId(id.0), question.clone()).await;
+        (id, answer.unwrap_or_default())
     };
-    let answers = join_all(peers.into_iter().map(ask)).await;
-    answers.into_iter().flatten().collect()
+    join_all(peers.into_iter().map(ask)).await.into_iter().collect()
 }
 
 /// The voters that do not count although they run and take entries, each with a sentence that says why. All that
@@ -146,7 +143,7 @@ pub(super) fn doubt_about_witness(evidence: &Evidence) -> Option<String> {
 
 fn defect(evidence: &Evidence, voter: &Member) -> Option<&'static str> {
     let Some(report) = &voter.report else {
-        return (voter.contact != Contact::OlderVersion).then_some("has sent no report");
+        return Some("has sent no report");
     };
     let (vitals, probe) = (evidence.vitals.get(&voter.id), evidence.probes.get(&voter.id));
     let is_damaged = vitals.is_some_and(|it| {

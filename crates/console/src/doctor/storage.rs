@@ -256,15 +256,7 @@ pub(super) fn backup(cluster: &Cluster, check: &mut Check) {
             check.add(Unknown, message, "Run the command again.");
         }
         None => {
-            let is_older = names(cluster, |it| {
-                Some(it.id) == cluster.leader && it.contact == Contact::OlderVersion
-            });
-            let why = if is_older.is_some() {
-                "runs an older version"
-            } else {
-                "sent no report"
-            };
-            let message = format!("The leader, {leader}, {why}, so the backup's age is unknown.");
+            let message = format!("The leader, {leader}, sent no report, so the backup's age is unknown.");
             check.add(Unknown, message, "Use `quorate backup status --from LOCATION`.");
         }
     }

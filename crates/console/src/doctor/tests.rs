@@ -622,7 +622,7 @@ fn backup_age_failures_and_gaps() {
         Critical,
         "the leader has none"
     );
-    silence(&mut members, 1, Contact::OlderVersion);
+    silence(&mut members, 1, Contact::Indirect);
     assert_eq!(worst("backup", &members).severity, Unknown);
 }
 
@@ -657,16 +657,13 @@ fn a_rolling_upgrade_is_only_a_version_skew() {
         it.version = version.into()
     });
     let mut members = healthy(3);
-    (2..=3).for_each(|id| silence(&mut members, id, Contact::OlderVersion));
+    (2..=3).for_each(|id| report(&mut members, id).version = "0.2.0".into());
     let findings = diagnosis(&members).findings.into_iter();
     let problems: Vec<_> = findings
         .filter(|it| it.severity > Unknown)
         .map(|it| it.message)
         .collect();
-    assert_eq!(
-        problems,
-        ["Versions differ: 0.1.1 or earlier on n2, n3; 0.1.2 on n1."]
-    );
+    assert_eq!(problems, ["Versions differ: 0.1.2 on n1; 0.2.0 on n2, n3."]);
 }
 
 #[test]
@@ -786,24 +783,6 @@ fn the_fix_for_nospace_depends_on_its_cause() {
     let store = &mut report(&mut scene.members, 1).store;
     (store.size_bytes, store.quota_bytes) = (1000, Some(1000));
     assert!(fix(&scene).starts_with("Find what fills the store"));
-}
-
-#[test]
-fn a_changed_default_is_not_a_difference() {
-    for (old, new, severity) in [
-        ("0", "24h", Ok),
-        ("0", "0", Ok),
-        ("0", "1h", Warning),
-        ("1h", "24h", Warning),
-    ] {
-        let mut members = healthy(2);
-        for (id, version, value) in [(1, "0.1.2", old), (2, "0.2.0", new)] {
-            let report = report(&mut members, id);
-            report.version = version.into();
-            report.settings.insert("corrupt-check-time".into(), value.into());
-        }
-        assert_eq!(worst("settings", &members).severity, severity, "{old}, {new}");
-    }
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::Remedy;
-use quorate_admin::cluster::{Cluster, Contact};
+use quorate_admin::cluster::Cluster;
 use quorate_admin::doctor::Severity::{Critical, Info, Unknown, Warning};
 use quorate_admin::upgrade::{Upgrade, UpgradeState};
 
@@ -65,13 +65,8 @@ fn check_expiry(check: &mut Check, subject: &str, left: u64, fix: &str) {
 }
 
 pub(super) fn versions(cluster: &Cluster, check: &mut Check) {
-    let older = cluster
-        .members
-        .iter()
-        .filter(|it| it.contact == Contact::OlderVersion);
     let versions: Vec<(&str, &str)> = reports(cluster)
         .map(|(member, report)| (member.name.as_str(), report.version.as_str()))
-        .chain(older.map(|member| (member.name.as_str(), "0.1.1 or earlier")))
         .collect();
     if let Some(differences) = differences(&versions) {
         let fix = "Finish the rolling upgrade, one member at a time.";
@@ -142,7 +137,7 @@ pub(super) fn anonymous_ports(cluster: &Cluster, check: &mut Check) {
 
 pub(super) fn settings(cluster: &Cluster, check: &mut Check) {
     let flags: BTreeSet<&String> = reports(cluster).flat_map(|(_, it)| it.settings.keys()).collect();
-    for flag in flags.iter().filter(|flag| !has_only_defaults(cluster, flag)) {
+    for flag in &flags {
         // A member of another version may not report this flag.
         let values: Vec<(&str, &str)> = reports(cluster)
             .filter_map(|(member, report)| Some((member.name.as_str(), report.settings.get(*flag)?.as_str())))
@@ -153,15 +148,6 @@ pub(super) fn settings(cluster: &Cluster, check: &mut Check) {
         }
     }
     check.pass(format!("None of the {} compared settings differs.", flags.len()));
-}
-
-/// Whether the flag's default has changed between versions, and every member has the default of its own.
-fn has_only_defaults(cluster: &Cluster, flag: &str) -> bool {
-    flag == "corrupt-check-time"
-        && reports(cluster).all(|(_, report)| {
-            let default = if report.version == "0.1.2" { "0" } else { "24h" };
-            report.settings.get(flag).is_none_or(|value| value == default)
-        })
 }
 
 /// Says which members have which value. `None` if all have the same.

@@ -1,6 +1,5 @@
 //! What only `doctor` needs to know about a member: damage, recent failures and resource limits. It is a question
-//! of its own, because the console polls the member report twice a second and this one costs more. Members of
-//! version 0.1.2 and earlier do not answer it, and their checks are then incomplete.
+//! of its own, because the console polls the member report twice a second and this one costs more.
 
 use std::collections::BTreeSet;
 

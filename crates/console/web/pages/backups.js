@@ -55,7 +55,7 @@ function progress(cluster) {
 }
 
 /**
- * The key with which a member encrypts the backup when it leads. Version 0.3.0 does not report it.
+ * The key with which a member encrypts the backup when it leads.
  * @param {MemberReport} report
  */
 function keyInUse({ settings }) {

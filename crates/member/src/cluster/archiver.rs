@@ -48,14 +48,14 @@ pub trait Archiver: Debug + Send + Sync {
 
 impl Unchecked {
     /// The [encoded position](Archiver::encoded_position) that another member knows. `None` if it does not
-    /// answer; versions before 0.1.2 never do.
+    /// answer.
     pub async fn archive_position_at(&self, member: NodeId) -> Option<Bytes> {
         peer_requests::send(self.own_store(), member, &Request::BackupPosition)
             .await
             .ok()
     }
 
-    /// Another member's [key ID](Archiver::key_id). `None` if it does not answer; versions up to 0.3.0 never do.
+    /// Another member's [key ID](Archiver::key_id). `None` if it does not answer.
     #[doc(hidden)]
     pub async fn archive_key_at(&self, member: NodeId) -> Option<String> {
         self.text_from(member, &Request::BackupKey).await

@@ -3,7 +3,6 @@
 //! outlier cannot be repaired, or no majority of independent copies exists, the CORRUPT alarm is raised.
 
 mod alarm;
-mod key_hash;
 mod leadership;
 mod restart;
 
@@ -24,7 +23,6 @@ use crate::error::Error;
 use crate::{Lifecycle, Root, now_millis};
 use alarm::{UNCLEAR, act_on, raise_for_all, remedy, resolve_undecided, retry_alarm};
 pub(crate) use alarm::{clear_alarm, raise};
-pub(crate) use key_hash::{KeyHashes, hash};
 pub(crate) use restart::confirmed_by_peer;
 
 /// When members compare their keys. Each comparison reads all of them.
@@ -48,7 +46,6 @@ const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(60);
 /// The work that comparisons have in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Hashing {
-    keys: KeyHashes,
     /// Held during a comparison that a client has requested, since each one scans every member's store.
     requested: Arc<tokio::sync::Mutex<()>>,
     alarm_has_failed: tokio::sync::Notify,
@@ -70,7 +67,6 @@ fn describe(absence: Absence) -> &'static str {
     match absence {
         Absence::Damaged => "it is being repaired",
         Absence::Elsewhere => "it is busy or far behind",
-        Absence::Unsupported => "it runs a version before 0.2.0",
         _ => "it did not respond",
     }
 }

@@ -48,7 +48,7 @@ pub enum Unanswered {
     /// It did not respond in time.
     #[error("no response in time")]
     Timeout,
-    /// It does not know the question.
+    /// It does not know the question, or too many requests wait there.
     #[error("its version does not support this request")]
     Unsupported,
     /// It is shutting down.
@@ -67,7 +67,7 @@ impl Cluster {
     /// Passes on a question of another member, and waits for the answer. `None` if it is not understood.
     pub(crate) async fn answer_question(&self, message: Bytes) -> Result<Option<Bytes>, Error> {
         let is_authenticated = message.first() == Some(&1);
-        // The other member may lag behind `auth enable`, or be a joining member of an earlier version.
+        // The other member may lag behind `auth enable`.
         if self.gate.auth.is_enabled() && !is_authenticated {
             return Err(AuthError::UserEmpty.into());
         }

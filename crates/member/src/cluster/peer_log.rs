@@ -29,7 +29,7 @@ pub enum PeerLog {
     Entries(Vec<PeerEntry>),
     /// The member's log starts at this later entry.
     StartsAt(Index),
-    /// The member did not answer, has not applied the entry yet, or runs a version before 0.2.0.
+    /// The member did not answer, or has not applied the entry yet.
     Unavailable,
 }
 

@@ -21,14 +21,6 @@ pub enum MemoryError {
         "etcdserver: the write was applied, but its response needs more memory than --memory-limit={0} allows"
     )]
     Applied(MemoryLimit),
-    /// Only version 0.2.0 refuses a delete for its size.
-    #[error(
-        "etcdserver: the delete needs more memory than --memory-limit={0} allows; delete fewer keys at a time"
-    )]
-    Delete(MemoryLimit),
-    /// Only version 0.2.0 refuses a put for the size of its lease.
-    #[error("etcdserver: the lease has more keys than --memory-limit={0} allows; use several leases")]
-    Lease(MemoryLimit),
 }
 
 /// Why a password or token could not be processed. A wrong password is `quorate_kv::AuthError::Failed`.

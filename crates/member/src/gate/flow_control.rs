@@ -103,7 +103,7 @@ pub(crate) async fn run(gate: &Gate) {
     }
 }
 
-/// Earlier releases refuse the report, and a lost one is repeated at the next tick.
+/// A lost report is repeated at the next tick.
 async fn report_to_peers(gate: &Gate, lag: Duration) {
     let mut reports = JoinSet::new();
     let membership = gate.member.membership();

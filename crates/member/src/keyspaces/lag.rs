@@ -44,7 +44,6 @@ pub(crate) async fn run(handles: Arc<Handles>) {
         let may_lag = leader.is_some() && (allow || was_allowed);
         handles.etcd.state.may_lag.store(may_lag, SeqCst);
         if let Some(leader) = leader.filter(|_| may_lag) {
-            // Leaders of earlier releases refuse this and never batch.
             let request = Request::AllowLag(allow);
             let sent = peer_requests::send::<bytes::Bytes>(handles.own_store(), leader, &request);
             let _ = tokio::time::timeout(INTERVAL, sent).await;

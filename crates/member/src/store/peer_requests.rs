@@ -1,5 +1,5 @@
 //! What the servers of a cluster ask each other over the peer link: lease operations, which only the leader
-//! may do, the attributes of members, hashes of their keys, and the backup's position and key. Only this file
+//! may do, the attributes of members, and the backup's position and key. Only this file
 //! knows the encoding. The first byte is the kind of request, so later versions can add more.
 
 use std::time::Duration;
@@ -8,7 +8,6 @@ use bytes::{BufMut, Bytes, BytesMut};
 use prost::Message;
 use quorate::{PeerRequestError, Reason};
 use quorate_base::{Index, NodeId};
-use quorate_kv::HashKv;
 use quorate_proto::etcdserverpb as pb;
 
 use super::Store;
@@ -20,37 +19,35 @@ use crate::error::{Code, Error};
 pub(crate) enum Request {
     /// Renew a lease. Only a leader does that.
     Renew { id: i64 },
-    /// Renew leases, all with one round. The first release does not know this request and refuses it.
+    /// Renew leases, all with one round.
     RenewAll { ids: Vec<i64> },
     /// The remaining time of a lease. Only a leader knows it.
     TimeToLive { id: i64 },
-    /// The hash of all keys at a revision. The first release does not know this request and refuses it.
-    Hash { revision: i64 },
     /// The sender's attributes. The receiver responds with its own.
     Attributes(pb::Member),
-    /// How far the backup is. Earlier releases do not know this request and refuse it.
+    /// How far the backup is.
     BackupPosition,
-    /// The ID of the key with which the receiver encrypts the backup. Earlier releases refuse this request.
+    /// The ID of the key with which the receiver encrypts the backup.
     BackupKey,
-    /// Where the receiver writes the backup. Earlier releases refuse this request.
+    /// Where the receiver writes the backup.
     BackupLocation,
-    /// Whether the leader may batch entries for the sender. Earlier releases refuse this request.
+    /// Whether the leader may batch entries for the sender.
     AllowLag(bool),
-    /// The sender's store is this far behind the log. Earlier releases refuse this request.
+    /// The sender's store is this far behind the log.
     Behind(Duration),
-    /// A question of the admin API. Earlier releases refuse this request.
+    /// A question of the admin API.
     Question(Bytes),
-    /// An event for the receiver's event log, as JSON. Earlier releases refuse this request.
+    /// An event for the receiver's event log, as JSON.
     Event(Bytes),
-    /// A question about damage. Earlier releases refuse this request.
+    /// A question about damage.
     Repair(RepairQuery),
-    /// Whether this user, or an anonymous caller, has the `root` role. Earlier releases refuse this request.
+    /// Whether this user, or an anonymous caller, has the `root` role.
     CheckRoot(Option<String>),
-    /// The state of the sender's disk. The receiver responds with its own. Earlier releases refuse this request.
+    /// The state of the sender's disk. The receiver responds with its own.
     Space(Bytes),
-    /// A question about the checks of Consul's catalog. Earlier releases refuse this request.
+    /// A question about the checks of Consul's catalog.
     Checks(Bytes),
-    /// Applied entries from the receiver's log. Earlier releases refuse this request.
+    /// Applied entries from the receiver's log.
     ReadLog { first: Index, last: Index },
 }
 
@@ -58,7 +55,7 @@ const RENEW: u8 = 1;
 const TIME_TO_LIVE: u8 = 2;
 const ATTRIBUTES: u8 = 3;
 const RENEW_ALL: u8 = 4;
-const HASH: u8 = 5;
+// 5 is reserved: members up to version 0.2.0 asked for the hash of the keys with it.
 const BACKUP_POSITION: u8 = 6;
 const ALLOW_LAG: u8 = 7;
 const BEHIND: u8 = 8;
@@ -83,7 +80,6 @@ impl Request {
             Request::TimeToLive { id } => {
                 tagged(TIME_TO_LIVE, &pb::LeaseTimeToLiveRequest { id: *id, keys: false })
             }
-            Request::Hash { revision } => tagged(HASH, &pb::HashKvRequest { revision: *revision }),
             Request::Attributes(member) => tagged(ATTRIBUTES, member),
             Request::Repair(message) => Bytes::from(vec![REPAIR, *message as u8]),
             Request::BackupPosition => Bytes::from_static(&[BACKUP_POSITION]),
@@ -118,9 +114,6 @@ impl Request {
             TIME_TO_LIVE => pb::LeaseTimeToLiveRequest::decode(bytes)
                 .ok()
                 .map(|r| Request::TimeToLive { id: r.id }),
-            HASH => pb::HashKvRequest::decode(bytes)
-                .ok()
-                .map(|r| Request::Hash { revision: r.revision }),
             ATTRIBUTES => <pb::Member as Message>::decode(bytes)
                 .ok()
                 .map(Request::Attributes),
@@ -234,27 +227,6 @@ impl Response for Option<Remaining> {
     }
 }
 
-impl Response for HashKv {
-    fn encode(&self) -> Bytes {
-        let message = pb::HashKvResponse {
-            header: None,
-            hash: self.hash,
-            compact_revision: self.compact_revision,
-            hash_revision: self.hash_revision,
-        };
-        tagged(OK, &message)
-    }
-
-    fn decode(bytes: Bytes) -> Option<Self> {
-        let message = pb::HashKvResponse::decode(bytes).ok()?;
-        Some(HashKv {
-            hash: message.hash,
-            compact_revision: message.compact_revision,
-            hash_revision: message.hash_revision,
-        })
-    }
-}
-
 /// Bytes that only the two ends understand.
 impl Response for Bytes {
     fn encode(&self) -> Bytes {
@@ -329,12 +301,11 @@ pub(crate) fn encode_response<T: Response>(response: Result<T, Refusal>) -> Byte
     }
 }
 
-/// A request with the answer yes or no. Earlier releases refuse it.
+/// A request with the answer yes or no.
 #[derive(Clone, Copy, Debug, PartialEq)]
 #[repr(u8)]
 pub(crate) enum RepairQuery {
-    /// Whether the receiver's own repair waits for a majority.
-    IsStuck = 1,
+    // 1 is reserved: version 0.2.0 asked with it whether the receiver's repair was stuck.
     /// The receiver's keys differ from a majority's. It answers whether it repairs them.
     Diverged = 2,
     /// The sender's repair is blocked. The receiver answers whether it has raised the alarm.
@@ -346,7 +317,6 @@ pub(crate) enum RepairQuery {
 impl RepairQuery {
     pub fn decode(byte: u8) -> Option<RepairQuery> {
         let all = [
-            RepairQuery::IsStuck,
             RepairQuery::Diverged,
             RepairQuery::Blocked,
             RepairQuery::Confirmed,
@@ -421,7 +391,6 @@ mod tests {
                 ids: vec![i64::MAX, 1],
             },
             Request::TimeToLive { id: 7 },
-            Request::Hash { revision: 9 },
             Request::ReadLog {
                 first: Index(3),
                 last: Index(u64::MAX),
@@ -444,7 +413,15 @@ mod tests {
         ] {
             assert_eq!(Request::decode(request.encode()), Some(request));
         }
-        for garbage in [&b""[..], b"\xf0", b"\x08", b"\x01\xff", b"\x04\x01"] {
+        for garbage in [
+            &b""[..],
+            b"\xf0",
+            b"\x08",
+            b"\x01\xff",
+            b"\x04\x01",
+            b"\x05",
+            b"\x15\x01",
+        ] {
             assert_eq!(Request::decode(Bytes::from_static(garbage)), None);
         }
     }

@@ -276,7 +276,7 @@ fn reserved(reserved: &Skipped) -> String {
     }
     let keys = counted(reserved.count, "key", "keys");
     format!(
-        "\nLeft alone: {keys} of ZooKeeper or Consul clients under __quorate/.\nRevert them with --keyspace, through a member of version 0.2.0 or later.\n"
+        "\nLeft alone: {keys} of ZooKeeper or Consul clients under __quorate/.\nRevert them with --keyspace.\n"
     )
 }
 

@@ -15,7 +15,6 @@ import { badge, button, table } from "../../ui/widgets.js";
 const ROLES = { leader: "Leader", follower: "Follower", candidate: "Candidate", pre_candidate: "Pre-candidate" };
 const ABSENCES = {
   reported: "",
-  older_version: "Older version",
   indirect: "Not reachable from here",
   none: "Unreachable",
 };

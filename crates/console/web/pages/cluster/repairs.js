@@ -68,7 +68,7 @@ export function historyProblems(members) {
   const problems = new Map();
   /** @type {(tone: Tone, text: string, fix: string) => void} Several members report the same conflict. */
   const add = (tone, text, fix) => void problems.set(text, { tone, text, fix });
-  for (const { member, name, kind } of members.flatMap(({ conflicts }) => conflicts ?? [])) {
+  for (const { member, name, kind } of members.flatMap(({ conflicts }) => conflicts)) {
     const who = name || member;
     if (kind === "unrelated") {
       add("critical", `A process of another cluster answers at the address of ${who}.`, "Check DNS and its volume.");
@@ -78,7 +78,7 @@ export function historyProblems(members) {
     }
   }
   for (const { name, kept } of members) {
-    for (const { path, bytes } of kept ?? []) {
+    for (const { path, bytes } of kept) {
       const fix = "It may have writes that the cluster lacks. Inspect it with `quorate diff` before you delete it.";
       add("warning", `${name} keeps ${size(bytes)} of displaced data in ${path}.`, fix);
     }

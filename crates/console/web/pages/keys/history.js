@@ -57,7 +57,7 @@ export function historyList(body, key, isPrefix, signal, action) {
   }
 
   /** @param {History} history */
-  function render({ changes, next, compacted_revision: compacted, deletions, missing, acls = [] }) {
+  function render({ changes, next, compacted_revision: compacted, deletions, missing, acls }) {
     const buttons = (next !== null || pages.length > 0) && [
       button("Newer", () => turn(null), { class: "small", disabled: pages.length === 0 }),
       button("Older", () => turn(next), { class: "small", disabled: next === null }),
@@ -79,7 +79,7 @@ export function historyList(body, key, isPrefix, signal, action) {
   /**
    * @param {Change} change
    * @param {string | undefined} cause of the deletes in its revision
-   * @param {NonNullable<History["acls"]>} acls
+   * @param {History["acls"]} acls
    */
   function item(change, cause, acls) {
     const { revision, deleted, user } = change;

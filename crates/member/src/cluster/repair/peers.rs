@@ -25,11 +25,9 @@ pub(crate) async fn ask(cluster: &Cluster, to: NodeId, message: RepairQuery) -> 
 /// Answers another member.
 pub(crate) async fn answer(cluster: &Cluster, from: NodeId, message: RepairQuery) -> Bytes {
     let yes = match message {
-        // Version 0.2.0 asks this.
-        RepairQuery::IsStuck => obstacle(cluster).is_some(),
         RepairQuery::Diverged => {
-            // The node has already been told, unless that message was lost or the sender runs an earlier release,
-            // whose majority may consist of copies. So this member compares for itself.
+            // The node has already been told, unless that message was lost. The sender's word is no proof, so this
+            // member compares for itself.
             cluster.repairs().accused.notify_one();
             cluster.can_repair_store()
         }

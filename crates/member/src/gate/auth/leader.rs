@@ -24,7 +24,7 @@ impl Gate {
         let request = &Request::CheckRoot(user.clone());
         let ask = |leader| async move {
             match peer_requests::send::<Bytes>(&self.store, leader, request).await {
-                // The leader has an earlier version, or takes no requests now. This member's linearizable check stands.
+                // The leader takes no requests now. This member's linearizable check stands.
                 Ok(_) | Err(Refusal::NotTaken) => Ok(()),
                 Err(refusal) => Err(refusal),
             }
