@@ -30,17 +30,6 @@ requests! {
     "backups" LongRead: BackupsRequest -> Backups {}
 }
 
-/// The same call as [`EventsRequest`], with the fields that its response has gained since version 0.2.0.
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-pub struct DetailedEventsRequest(pub EventsRequest);
-
-impl crate::Call for DetailedEventsRequest {
-    const NAME: &'static str = <EventsRequest as crate::Call>::NAME;
-    const KIND: crate::Kind = <EventsRequest as crate::Call>::KIND;
-    type Response = DetailedEvents;
-}
-
 choices! {
     /// A member's role in Raft.
     Role {
@@ -308,23 +297,14 @@ records! {
     /// Recent events.
     Events {
         /// The events, newest first. One that all members record appears once.
-        pub events: Vec<Event>,
+        pub events: Vec<ListedEvent>,
         /// Members whose events are not included.
         pub missing: Vec<Missing>,
     }
 
-    /// [`Events`], with the topic of each.
+    /// An event with its topic, which members derive and do not store.
     #[non_exhaustive]
-    DetailedEvents {
-        /// The events, newest first.
-        pub events: Vec<DetailedEvent>,
-        /// Members whose events are not included.
-        pub missing: Vec<Missing>,
-    }
-
-    /// An event with its topic.
-    #[non_exhaustive]
-    DetailedEvent {
+    ListedEvent {
         /// The event.
         #[serde(flatten)]
         pub event: Event,

@@ -1,6 +1,6 @@
 //! The history of keys, and reverting a prefix to an earlier state.
 
-use crate::{Blob, Call, Id, Kind, Millis, Missing};
+use crate::{Blob, Id, Millis, Missing};
 
 requests! {
     /// Lists the changes of a key or prefix that the caller may read, newest first.
@@ -63,46 +63,6 @@ requests! {
         pub keys: Vec<Blob>,
         /// At most 10,000 leases that may have ended.
         pub leases: Vec<Id>,
-    }
-}
-
-/// The same call as [`HistoryRequest`], with the fields that its response has gained since version 0.1.2.
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-pub struct DetailedHistoryRequest(pub HistoryRequest);
-
-impl Call for DetailedHistoryRequest {
-    const NAME: &'static str = HistoryRequest::NAME;
-    const KIND: Kind = HistoryRequest::KIND;
-    type Response = DetailedHistory;
-}
-
-/// The same call as [`PreviewRequest`], with the fields that its response has gained since version 0.2.0.
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-pub struct DetailedPreviewRequest(pub PreviewRequest);
-
-impl Call for DetailedPreviewRequest {
-    const NAME: &'static str = PreviewRequest::NAME;
-    const KIND: Kind = PreviewRequest::KIND;
-    type Response = DetailedPreview;
-}
-
-impl From<Preview> for DetailedPreview {
-    fn from(preview: Preview) -> DetailedPreview {
-        DetailedPreview {
-            preview,
-            attributes: None,
-        }
-    }
-}
-
-impl From<History> for DetailedHistory {
-    fn from(history: History) -> DetailedHistory {
-        DetailedHistory {
-            history,
-            ..DetailedHistory::default()
-        }
     }
 }
 
@@ -171,14 +131,6 @@ records! {
         pub changes: Vec<Change>,
         /// The `before_revision` of the next page, if there may be one.
         pub next: Option<i64>,
-    }
-
-    /// A page of history, with who or what deleted its keys.
-    #[non_exhaustive]
-    DetailedHistory {
-        /// The page.
-        #[serde(flatten)]
-        pub history: History,
         /// What is known about its revisions with deletes, newest first.
         pub deletions: Vec<Deletion>,
         /// Members that did not respond, if the client of some delete is unknown.
@@ -257,15 +209,7 @@ records! {
         pub atomic: bool,
         /// The first differences, in key order.
         pub sample: Vec<Difference>,
-    }
-
-    /// What a revert would do, including what is not in the values.
-    #[non_exhaustive]
-    DetailedPreview {
-        /// The keys and values.
-        #[serde(flatten)]
-        pub preview: Preview,
-        /// Absent for etcd's keys.
+        /// What changes besides the values. Absent for etcd's keys.
         pub attributes: Option<Attributes>,
     }
 

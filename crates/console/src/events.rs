@@ -1,9 +1,9 @@
 //! The call `events`: asks every member for its event log and merges the answers.
 
 use quorate_admin::Millis;
-use quorate_admin::cluster::{DetailedEvents, DetailedEventsRequest};
+use quorate_admin::cluster::{Events, EventsRequest};
 use quorate_member::Root;
-use quorate_member::events::{Record, merge_detailed};
+use quorate_member::events::{Record, merge};
 use serde::{Deserialize, Serialize};
 
 use crate::peers::Question;
@@ -28,10 +28,7 @@ impl Question for EventsQuestion {
     }
 }
 
-pub(crate) async fn events(
-    ctx: &Context,
-    DetailedEventsRequest(request): DetailedEventsRequest,
-) -> Result<DetailedEvents, Error> {
+pub(crate) async fn events(ctx: &Context, request: EventsRequest) -> Result<Events, Error> {
     let root = ctx.root().await?;
     let limit = request.limit.unwrap_or(DEFAULT_LIMIT);
     if !(1..=MAX_LIMIT).contains(&limit) {
@@ -39,13 +36,12 @@ pub(crate) async fn events(
     }
     let (since, limit) = (request.since.unwrap_or(0), limit as usize);
     let answers = ctx.console.ask_all(&root, EventsQuestion { since, limit }).await;
-    let mut response = DetailedEvents::default();
-    response.missing = answers.missing();
+    let missing = answers.missing();
     let hides_data = ctx.caller.credentials.has_local_token();
     let visible = |(_, mut records): (_, Vec<Record>)| {
         records.retain(|record| !(hides_data && record.names_data()));
         records
     };
-    response.events = merge_detailed(answers.answers.into_iter().map(visible), limit);
-    Ok(response)
+    let events = merge(answers.answers.into_iter().map(visible), limit);
+    Ok(Events { events, missing })
 }

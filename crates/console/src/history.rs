@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use quorate_admin::history::{
-    Check, CheckRequest, Deletion, DetailedHistory, DetailedHistoryRequest, DetailedPreview,
-    DetailedPreviewRequest, Keys, KeysRequest, RevertRequest, Reverted,
+    Check, CheckRequest, Deletion, History, HistoryRequest, Keys, KeysRequest, Preview, PreviewRequest,
+    RevertRequest, Reverted,
 };
 use quorate_member::Root;
 use serde::{Deserialize, Serialize};
@@ -27,14 +27,11 @@ impl Question for DeletionsQuestion {
     }
 }
 
-pub(crate) async fn history(
-    ctx: &Context,
-    request: DetailedHistoryRequest,
-) -> Result<DetailedHistory, Error> {
+pub(crate) async fn history(ctx: &Context, request: HistoryRequest) -> Result<History, Error> {
     let mut page = ctx
         .handles()
         .diagnostics
-        .detailed_history(&ctx.caller, &request.0, &ctx.progress)
+        .history(&ctx.caller, &request, &ctx.progress)
         .await?;
     // Only `root` sees the addresses of clients.
     if let Ok(root) = ctx.root().await {
@@ -44,8 +41,8 @@ pub(crate) async fn history(
 }
 
 /// Adds what this member knows about the clients of deletes, and asks the others about the rest.
-async fn add_clients(console: &Console, root: &Root, page: &mut DetailedHistory) {
-    let deletes = page.history.changes.iter().filter(|change| change.deleted);
+async fn add_clients(console: &Console, root: &Root, page: &mut History) {
+    let deletes = page.changes.iter().filter(|change| change.deleted);
     let mut revisions = Vec::from_iter(deletes.map(|change| change.revision));
     revisions.dedup();
     let mut known = BTreeMap::<i64, Deletion>::new();
@@ -82,14 +79,11 @@ async fn add_clients(console: &Console, root: &Root, page: &mut DetailedHistory)
     page.deletions = known.into_values().rev().collect();
 }
 
-pub(crate) async fn preview(
-    ctx: &Context,
-    request: DetailedPreviewRequest,
-) -> Result<DetailedPreview, Error> {
+pub(crate) async fn preview(ctx: &Context, request: PreviewRequest) -> Result<Preview, Error> {
     Ok(ctx
         .handles()
         .diagnostics
-        .detailed_preview(&ctx.caller, request.0, &ctx.progress)
+        .preview(&ctx.caller, request, &ctx.progress)
         .await?)
 }
 

@@ -1,7 +1,7 @@
 //! `quorate events`: prints what has happened to the cluster, oldest first.
 
 use quorate_admin::Millis;
-use quorate_admin::cluster::{DetailedEvent, DetailedEventsRequest, EventKind, EventsRequest};
+use quorate_admin::cluster::{EventKind, EventsRequest, ListedEvent};
 
 use crate::args::{ClientArgs, values};
 use crate::client::{Cluster, Failure};
@@ -42,7 +42,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
         since: args.since,
         limit: Some(args.limit),
     };
-    let response = admin::call(&Cluster::new(&args.client)?, &DetailedEventsRequest(request)).await?;
+    let response = admin::call(&Cluster::new(&args.client)?, &request).await?;
     if json {
         admin::print_json(&response);
         return Ok(());
@@ -62,7 +62,7 @@ pub async fn run(args: Args) -> Result<(), Failure> {
     Ok(())
 }
 
-fn lines(DetailedEvent { event, topic, .. }: &DetailedEvent) -> String {
+fn lines(ListedEvent { event, topic }: &ListedEvent) -> String {
     let kind = match event.kind {
         EventKind::Election => "election",
         EventKind::Membership => "membership",
@@ -85,7 +85,7 @@ mod tests {
 
     #[test]
     fn an_event_is_escaped_and_fits_the_width() {
-        let mut event = DetailedEvent::default();
+        let mut event = ListedEvent::default();
         event.event.kind = EventKind::Membership;
         event.event.message = format!("a\x1b[2J\nb {} was added", "x".repeat(50));
         let text = lines(&event);

@@ -8,9 +8,7 @@ pub(super) mod text;
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
 
-use quorate_admin::history::{
-    AclChange, Cause, Change, Deletion, DetailedHistory, DetailedHistoryRequest, History, HistoryRequest,
-};
+use quorate_admin::history::{AclChange, Cause, Change, Deletion, History, HistoryRequest};
 
 use super::keyspace::{self, Choice};
 use super::revert::CommandLine;
@@ -99,48 +97,43 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
             let page = found.page;
             (args.source.backup, base_revision) = (Some(found.timeline), found.base_revision);
             if args.before.is_none() {
-                eprintln!("The backup ends at revision {}.", page.history.revision);
+                eprintln!("The backup ends at revision {}.", page.revision);
             }
-            if args.keyspace.is_none() && page.history.changes.is_empty() && !json {
+            if args.keyspace.is_none() && page.changes.is_empty() && !json {
                 eprintln!("Only etcd's keys were searched; --keyspace selects the others.");
             }
             (keyspace, page)
         }
         None => {
             let cluster = Cluster::new(&args.client)?;
-            let query = async |key| super::call(&cluster, &DetailedHistoryRequest(request(key))).await;
+            let query = async |key| super::call(&cluster, &request(key)).await;
             let chosen = args.keyspace.or(json.then_some(Choice::Etcd));
-            keyspace::search(chosen, args.key.as_bytes(), query, |page| {
-                page.history.changes.is_empty()
-            })
-            .await?
+            keyspace::search(chosen, args.key.as_bytes(), query, |page| page.changes.is_empty()).await?
         }
     };
     args.keyspace = Some(keyspace);
     let values = if args.decode {
-        decode::values(&page.history.changes, base_revision, &args).await?
+        decode::values(&page.changes, base_revision, &args).await?
     } else {
         Vec::new()
     };
-    let keys = page.history.changes.iter_mut().map(|change| &mut change.key);
+    let keys = page.changes.iter_mut().map(|change| &mut change.key);
     keys.chain(page.acls.iter_mut().map(|change| &mut change.key))
         .for_each(|key| keyspace.strip(key));
-    super::warn_if_stale(page.history.stale);
+    super::warn_if_stale(page.stale);
     if json {
         super::print_json(&page);
     } else {
         output::print(
-            (table(&page, &values, &args) + &subtree::hint(&page, &args) + &footer(&page.history, &args))
-                .as_bytes(),
+            (table(&page, &values, &args) + &subtree::hint(&page, &args) + &footer(&page, &args)).as_bytes(),
         );
     }
     Ok(())
 }
 
 /// `values` has the lines to print below each change, or is empty.
-fn table(page: &DetailedHistory, values: &[String], args: &Args) -> String {
-    let history = &page.history;
-    if history.changes.is_empty() {
+fn table(page: &History, values: &[String], args: &Args) -> String {
+    if page.changes.is_empty() {
         let advice = if args.prefix {
             ""
         } else {
@@ -159,9 +152,9 @@ fn table(page: &DetailedHistory, values: &[String], args: &Args) -> String {
     let headings = ["REVISION", "TIME", "USER"].map(str::to_owned);
     let rows: Vec<_> = [headings]
         .into_iter()
-        .chain(history.changes.iter().map(cells))
+        .chain(page.changes.iter().map(cells))
         .collect();
-    let has_users = history.changes.iter().any(|change| change.user.is_some());
+    let has_users = page.changes.iter().any(|change| change.user.is_some());
     let width = |column: usize| {
         rows.iter()
             .map(|row| text::columns(&row[column]))
@@ -178,7 +171,7 @@ fn table(page: &DetailedHistory, values: &[String], args: &Args) -> String {
     };
     let mut out = start(&rows[0]) + "CHANGE\n";
     let (mut rows, mut values) = (rows[1..].iter(), values.iter());
-    for group in history
+    for group in page
         .changes
         .chunk_by(|a, b| (a.revision, a.deleted) == (b.revision, b.deleted))
     {
@@ -215,10 +208,10 @@ fn table(page: &DetailedHistory, values: &[String], args: &Args) -> String {
         // A revert does not restore keys that had a lease.
         let had_lease = deletion.is_some_and(|deletion| deletion.cause.ends_lease());
         if !had_lease && (group.len() > 1 || group[0].count > 1) {
-            out += &undo_hint(group, history, args);
+            out += &undo_hint(group, page, args);
         }
     }
-    if args.source.from.is_none() && history.changes.iter().any(|change| change.time.is_none()) {
+    if args.source.from.is_none() && page.changes.iter().any(|change| change.time.is_none()) {
         out += "\nThis member does not know some of the times. Another endpoint may know them.\n";
     }
     for missing in &page.missing {

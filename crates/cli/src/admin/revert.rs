@@ -11,9 +11,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::time::Duration;
 
 use quorate_admin::Blob;
-use quorate_admin::history::{
-    DetailedPreview, DetailedPreviewRequest, KeysRequest, PreviewRequest, RevertRequest, Reverted,
-};
+use quorate_admin::history::{KeysRequest, Preview, PreviewRequest, RevertRequest, Reverted};
 use quorate_member::revert::{PREVIEW_COMPACTED, Refusal, TARGET_COMPACTED};
 use quorate_server::backup::archive::Moment;
 
@@ -131,15 +129,13 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         None => None,
     };
     args.source.backup = backup.as_ref().map(FromBackup::timeline);
-    let mut detailed = match &backup {
+    let mut preview = match &backup {
         Some(backup) => backup.preview(&cluster, &prefix, args.resume).await?,
         None => preview_live(&cluster, &prefix, &args).await?,
     };
-    let DetailedPreview {
-        preview, attributes, ..
-    } = &mut detailed;
     let sampled = preview.sample.iter_mut().map(|difference| &mut difference.key);
-    let listed = attributes
+    let listed = preview
+        .attributes
         .iter_mut()
         .flat_map(|it| &mut it.listed)
         .map(|attribute| &mut attribute.key);
@@ -147,9 +143,8 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
         .chain(listed)
         .chain(&mut preview.leased.keys)
         .for_each(|key| args.keyspace.strip(key));
-    let preview = &detailed.preview;
     let writes = !args.dry_run && preview.creates + preview.updates + preview.deletes > 0;
-    let text = report::preview(&detailed, &prefix, backup.is_some(), args.resume.is_some());
+    let text = report::preview(&preview, &prefix, backup.is_some(), args.resume.is_some());
     if !json {
         output::print(text.as_bytes());
     } else if writes && !args.yes {
@@ -158,7 +153,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     if !writes {
         let skipped = preview.lease_gone.count + preview.leased.count + preview.reserved.count;
         if json {
-            super::print_json(&serde_json::json!({ "preview": detailed, "result": null }));
+            super::print_json(&serde_json::json!({ "preview": preview, "result": null }));
         } else if preview.creates + preview.updates + skipped == 0
             && is_empty(&cluster, &prefix, preview.preview_revision).await?
         {
@@ -170,7 +165,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
                 if let Ok(row) = other.row(&prefix)
                     && preview_live(&cluster, &row, &args)
                         .await
-                        .is_ok_and(|it| !it.preview.sample.is_empty())
+                        .is_ok_and(|it| !it.sample.is_empty())
                 {
                     output::print(
                         format!(
@@ -219,7 +214,7 @@ pub async fn run(mut args: Args) -> Result<(), Failure> {
     let is_continued = attempts > 1 || args.resume.is_some();
     if json {
         super::print_json(
-            &serde_json::json!({ "preview": detailed, "result": result, "continued": is_continued }),
+            &serde_json::json!({ "preview": preview, "result": result, "continued": is_continued }),
         );
     } else {
         output::print(
@@ -255,7 +250,7 @@ async fn is_empty(cluster: &Cluster, prefix: &Blob, revision: i64) -> Result<boo
     }
 }
 
-async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<DetailedPreview, Failure> {
+async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<Preview, Failure> {
     let mut request = PreviewRequest {
         prefix: prefix.clone(),
         preview_revision: args.resume,
@@ -266,8 +261,7 @@ async fn preview_live(cluster: &Cluster, prefix: &Blob, args: &Args) -> Result<D
         Moment::Time(time) => request.to_time = Some(time),
         Moment::Latest => unreachable!("--to names a revision or a time"),
     }
-    let request = DetailedPreviewRequest(request);
-    if request.0.to_time.is_none() {
+    if request.to_time.is_none() {
         return super::call(cluster, &request).await;
     }
     // Each member has its own journal, so another one may know the time.

@@ -5,7 +5,7 @@
 mod page;
 mod pager;
 
-use quorate_admin::history::{Deletion, DetailedHistory, History, HistoryRequest};
+use quorate_admin::history::{Deletion, History, HistoryRequest};
 use quorate_kv::keyspace::Keyspace;
 use quorate_kv::{AuthError, ReadView};
 
@@ -88,7 +88,8 @@ impl Query {
 
 impl Diagnostics {
     /// Lists the changes of a key or prefix that the caller may read. Without a leader, the result is marked
-    /// as stale.
+    /// as stale. It has the causes of deletes that this member knows; their clients need
+    /// [`known_deletions`](Diagnostics::known_deletions).
     ///
     /// # Errors
     /// If the request is invalid, or the caller may read none of the keys.
@@ -98,20 +99,6 @@ impl Diagnostics {
         request: &HistoryRequest,
         progress: &Reporter,
     ) -> Result<History, Error> {
-        Ok(self.detailed_history(caller, request, progress).await?.history)
-    }
-
-    /// Like [`history`](Diagnostics::history), with the causes of deletes that this member knows. Their clients need
-    /// [`known_deletions`](Diagnostics::known_deletions).
-    ///
-    /// # Errors
-    /// As for [`history`](Diagnostics::history).
-    pub async fn detailed_history(
-        &self,
-        caller: &Caller,
-        request: &HistoryRequest,
-        progress: &Reporter,
-    ) -> Result<DetailedHistory, Error> {
         let query = Query::new(request)?;
         // The changes of a node's children lie between its own.
         let length =

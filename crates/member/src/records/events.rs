@@ -1,5 +1,5 @@
 //! The event log: what has happened to this member and its cluster, for `quorate events`. Each member keeps its
-//! own, outside the Raft log, so that it is available without a leader. [`merge_detailed`] combines those of several
+//! own, outside the Raft log, so that it is available without a leader. [`merge`] combines those of several
 //! members.
 //!
 //! | Module | Job |
@@ -30,7 +30,7 @@ use records::Records;
 
 pub(crate) use recorder::run;
 pub(crate) use records::CATALOG;
-pub use records::{Record, merge_detailed};
+pub use records::{Record, merge};
 
 /// How long a member that stops waits for its last event to be saved.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);

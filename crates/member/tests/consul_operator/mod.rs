@@ -196,8 +196,7 @@ async fn mass_deletes_count_keys_but_not_sessions_or_delays() {
         .authorize_root(&Caller::default())
         .await
         .unwrap();
-    let events =
-        quorate_member::events::merge_detailed([one.replica.common().recent_events(&root, 0, 100)], 100);
+    let events = quorate_member::events::merge([one.replica.common().recent_events(&root, 0, 100)], 100);
     let mut messages: Vec<_> = events.into_iter().map(|it| it.event.message).collect();
     messages.retain(|message| message.contains("deleted"));
     messages.sort();

@@ -281,10 +281,9 @@ async fn a_role_for_all_keys_does_not_read_the_tree_through_the_admin_api() {
     assert_eq!(
         replica
             .diagnostics()
-            .detailed_preview(&guest, preview, progress)
+            .preview(&guest, preview, progress)
             .await
             .unwrap()
-            .preview
             .reserved
             .count,
         0

@@ -150,10 +150,9 @@ async fn a_revert_of_all_keys_skips_the_tree_and_says_so() {
         };
         let preview = replica
             .diagnostics()
-            .detailed_preview(anyone, request, progress)
+            .preview(anyone, request, progress)
             .await
-            .unwrap()
-            .preview;
+            .unwrap();
         assert_eq!((preview.creates, preview.updates, preview.deletes), (0, 0, 2));
         assert_eq!(
             (preview.sample.len(), preview.leased.count, preview.atomic),
@@ -257,8 +256,7 @@ async fn mass_deletes_of_nodes_are_reported_for_each_revision() {
         ])
         .await;
     one.propose(Command::Close(WRITER)).await;
-    let events =
-        quorate_member::events::merge_detailed([one.replica.common().recent_events(&root, 0, 100)], 100);
+    let events = quorate_member::events::merge([one.replica.common().recent_events(&root, 0, 100)], 100);
     let mut messages: Vec<_> = events.into_iter().map(|it| it.event.message).collect();
     messages.retain(|message| message.contains("deleted"));
     messages.sort();

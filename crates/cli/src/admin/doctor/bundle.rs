@@ -34,7 +34,7 @@ impl Bundle {
         let (reports, events) = tokio::join!(call(cluster, &ClusterRequest {}), call(cluster, &request));
         let reports = reports?;
         let events = match events {
-            Ok(events) => json!(without_key_names(events)),
+            Ok(events) => without_key_names(events),
             Err(failure) => {
                 output::report("warning: the bundle lacks the events");
                 json!({ "error": failure.message })
@@ -79,13 +79,14 @@ impl Bundle {
 }
 
 /// Withholds the text of the events that may name keys.
-fn without_key_names(mut events: Events) -> Events {
-    for event in &mut events.events {
+fn without_key_names(listed: Events) -> Value {
+    let mut events = Vec::from_iter(listed.events.into_iter().map(|it| it.event));
+    for event in &mut events {
         if matches!(event.kind, EventKind::MassDelete | EventKind::Other) {
             event.message = "(withheld, because it may name keys)".into();
         }
     }
-    events
+    json!({ "events": events, "missing": listed.missing })
 }
 
 /// The metrics of each running member, as lines. A page is recognized by the member ID in it, since an

@@ -4,7 +4,7 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate_admin::history::{DetailedHistory, History, HistoryRequest};
+use quorate_admin::history::{History, HistoryRequest};
 use quorate_member::history::{Page, Query, author, deletion_by};
 use quorate_server::backup::archive::{Archive, Moment, Observer};
 
@@ -18,7 +18,7 @@ const PROGRESS_EVERY: u64 = 1000;
 
 /// A page of history, and where it was found.
 pub struct Found {
-    pub page: DetailedHistory,
+    pub page: History,
     pub timeline: u64,
     /// Changes up to this revision are from the history of the snapshot that has it.
     pub base_revision: i64,

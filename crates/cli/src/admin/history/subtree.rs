@@ -3,7 +3,7 @@
 
 use std::os::unix::ffi::OsStrExt;
 
-use quorate_admin::history::{Change, DetailedHistory};
+use quorate_admin::history::{Change, History};
 use quorate_kv::keyspace::Keyspace;
 
 use super::{Args, Choice, CommandLine, text};
@@ -20,7 +20,7 @@ enum Start {
 }
 
 /// `None` unless the history ends with a client's delete.
-fn start(page: &DetailedHistory, node: &[u8]) -> Option<Start> {
+fn start(page: &History, node: &[u8]) -> Option<Start> {
     // The list has all names with the prefix, but a revert takes one subtree.
     let is_inside = |change: &&Change| matches!(change.key.strip_prefix(node), Some([] | [b'/', ..]));
     let is_expiry = |change: &Change| {
@@ -28,7 +28,7 @@ fn start(page: &DetailedHistory, node: &[u8]) -> Option<Start> {
             .iter()
             .any(|it| it.revision == change.revision && it.cause.ends_lease())
     };
-    let changes = Vec::from_iter(page.history.changes.iter().filter(is_inside));
+    let changes = Vec::from_iter(page.changes.iter().filter(is_inside));
     let (deletes, earlier) = changes.split_at(changes.iter().take_while(|change| change.deleted).count());
     let first = deletes.last().filter(|_| !is_expiry(deletes[0]))?;
     let is_recent = |change: &Change| {
@@ -43,8 +43,8 @@ fn start(page: &DetailedHistory, node: &[u8]) -> Option<Start> {
             .any(|later| !later.deleted && later.key == change.key);
         change.deleted && is_recent(change) && !is_expiry(change) && !is_undone
     };
-    let is_cut_off = page.history.next.is_some()
-        && (earlier.is_empty() || page.history.changes.last().is_some_and(is_recent));
+    let is_cut_off =
+        page.next.is_some() && (earlier.is_empty() || page.changes.last().is_some_and(is_recent));
     Some(
         if is_cut_off || earlier.iter().enumerate().any(is_still_deleted) {
             Start::Unclear
@@ -55,7 +55,7 @@ fn start(page: &DetailedHistory, node: &[u8]) -> Option<Start> {
 }
 
 /// The text below the table.
-pub(super) fn hint(page: &DetailedHistory, args: &Args) -> String {
+pub(super) fn hint(page: &History, args: &Args) -> String {
     let key = args.key.as_bytes();
     let is_of_subtree = args.keyspace == Some(Choice::Zookeeper) && args.prefix;
     match start(page, key.strip_suffix(b"/").unwrap_or(key)).filter(|_| is_of_subtree) {
@@ -83,10 +83,10 @@ mod tests {
 
     /// Each change is a sign, a name and a second, oldest first.
     fn start_of(changes: &[(char, &'static str, u64)], has_more: bool) -> Option<Start> {
-        let mut page = DetailedHistory::default();
+        let mut page = History::default();
         for (revision, &(sign, key, second)) in (1..).zip(changes) {
             let (key, time) = (key.into(), Some(second * 1000));
-            page.history.changes.insert(
+            page.changes.insert(
                 0,
                 Change {
                     revision,
@@ -98,7 +98,7 @@ mod tests {
                 },
             );
         }
-        page.history.next = has_more.then_some(1);
+        page.next = has_more.then_some(1);
         start(&page, b"/a")
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use bytes::Bytes;
-use quorate_admin::history::{Check, CheckRequest, DetailedPreview, KeysRequest, RevertRequest, Reverted};
+use quorate_admin::history::{Check, CheckRequest, KeysRequest, Preview, RevertRequest, Reverted};
 use quorate_admin::{Blob, Millis};
 use quorate_member::revert::{self, Backend, Content, Pair, Refusal};
 use quorate_proto::etcdserverpb::TxnRequest;
@@ -79,7 +79,7 @@ impl FromBackup {
         cluster: &Cluster,
         prefix: &Blob,
         preview_revision: Option<i64>,
-    ) -> Result<DetailedPreview, Failure> {
+    ) -> Result<Preview, Failure> {
         let request = RevertRequest {
             prefix: prefix.clone(),
             to_revision: self.0.revision,
@@ -90,13 +90,13 @@ impl FromBackup {
             atomic: false,
         };
         let remote = self.against(cluster, &request);
-        let mut detailed = if remote.is_of_objects() {
-            revert::objects::run_detailed(&remote, &request, false).await?.0
+        let mut preview = if remote.is_of_objects() {
+            revert::objects::run(&remote, &request, false).await?.0
         } else {
-            revert::preview(&remote, &request).await?.into()
+            revert::preview(&remote, &request).await?
         };
-        detailed.preview.to_time = self.1;
-        Ok(detailed)
+        preview.to_time = self.1;
+        Ok(preview)
     }
 
     /// Writes the difference.

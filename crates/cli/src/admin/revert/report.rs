@@ -4,7 +4,7 @@ use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
 
 use quorate_admin::Blob;
-use quorate_admin::history::{Action, Attribute, DetailedPreview, Difference, Preview, Reverted, Skipped};
+use quorate_admin::history::{Action, Attribute, Difference, Preview, Reverted, Skipped};
 use quorate_kv::keyspace::Keyspace;
 
 use crate::admin::history::Source;
@@ -90,8 +90,8 @@ impl CommandLine {
 }
 
 /// What a revert would do.
-pub fn preview(detailed: &DetailedPreview, prefix: &Blob, from_backup: bool, is_resumed: bool) -> String {
-    let (preview, attributes) = (&detailed.preview, detailed.attributes.clone().unwrap_or_default());
+pub fn preview(preview: &Preview, prefix: &Blob, from_backup: bool, is_resumed: bool) -> String {
+    let attributes = preview.attributes.clone().unwrap_or_default();
     let scope = if prefix.is_empty() {
         "all keys".to_owned()
     } else {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_admin::Millis;
-use quorate_admin::history::{AclChange, Change, Deletion, DetailedHistory, History};
+use quorate_admin::history::{AclChange, Change, Deletion, History};
 
 use quorate_kv::Edit;
 
@@ -175,20 +175,19 @@ impl Page {
     }
 
     /// Adds the changes and what is known about their deletes to a response.
-    pub fn complete(mut self, history: History) -> DetailedHistory {
-        let mut detailed = DetailedHistory::from(history);
-        detailed.acls = self
+    pub fn complete(mut self, mut history: History) -> History {
+        history.acls = self
             .revisions
             .iter_mut()
             .rev()
             .flat_map(|revision| revision.acls.drain(..))
             .collect();
         let newest_first = self.revisions.iter_mut().rev();
-        detailed.deletions = newest_first
+        history.deletions = newest_first
             .filter_map(|revision| revision.deletion.take())
             .collect();
-        (detailed.history.changes, detailed.history.next) = self.into_changes();
-        detailed
+        (history.changes, history.next) = self.into_changes();
+        history
     }
 
     /// The changes, newest first, and the revision before which the next page begins.

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use bytes::Bytes;
 use quorate_admin::Millis;
-use quorate_admin::history::{Check, CheckRequest, DetailedPreview, PreviewRequest, RevertRequest, Reverted};
+use quorate_admin::history::{Check, CheckRequest, Preview, PreviewRequest, RevertRequest, Reverted};
 use quorate_kv::keyspace::Keyspace;
 use quorate_kv::{AuthError, convert};
 use quorate_proto::etcdserverpb::TxnRequest;
@@ -118,12 +118,12 @@ impl Diagnostics {
     ///
     /// # Errors
     /// If the caller may not read and write the whole prefix, there is no leader, or the state is not available.
-    pub async fn detailed_preview(
+    pub async fn preview(
         &self,
         caller: &Caller,
         request: PreviewRequest,
         progress: &Reporter,
-    ) -> Result<DetailedPreview, Error> {
+    ) -> Result<Preview, Error> {
         let began = now_millis();
         let scan = self
             .scan_for_revert(caller, &request.prefix, Length::Long)
@@ -144,15 +144,15 @@ impl Diagnostics {
             preview_revision: request.preview_revision.unwrap_or(scan.revision),
             atomic: false,
         };
-        let (mut detailed, _) = self.run_revert(caller, &revert, scan, progress, false).await?;
-        detailed.preview.to_time = self.records.journal.time_of(to_revision);
-        Ok(detailed)
+        let (mut preview, _) = self.run_revert(caller, &revert, scan, progress, false).await?;
+        preview.to_time = self.records.journal.time_of(to_revision);
+        Ok(preview)
     }
 
     /// Writes the difference that a preview has shown. Repeating the call after an error continues it.
     ///
     /// # Errors
-    /// As for [`detailed_preview`](Diagnostics::detailed_preview) and [`txn`](crate::Etcd::txn). After the first
+    /// As for [`preview`](Diagnostics::preview) and [`txn`](crate::Etcd::txn). After the first
     /// transaction, every error says that the revert was partly applied.
     pub async fn revert(
         &self,
@@ -172,7 +172,7 @@ impl Diagnostics {
         scan: Scan,
         progress: &Reporter,
         writes: bool,
-    ) -> Result<(DetailedPreview, Reverted), Error> {
+    ) -> Result<(Preview, Reverted), Error> {
         check_revisions(&scan, revert)?;
         let live = Live {
             diagnostics: self,
@@ -188,11 +188,9 @@ impl Diagnostics {
             if !writes {
                 self.check_finalized()?;
             }
-            objects::run_detailed(&live, revert, writes).await
+            objects::run(&live, revert, writes).await
         } else {
-            keys::run(&live, revert, writes)
-                .await
-                .map(|(preview, reverted)| (preview.into(), reverted))
+            keys::run(&live, revert, writes).await
         };
         match result {
             Err(error) if live.has_written.load(Relaxed) => Err(partly_applied(&error)),

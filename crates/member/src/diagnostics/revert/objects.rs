@@ -10,7 +10,7 @@ mod live;
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use quorate_admin::history::{Attributes, DetailedPreview, Preview, RevertRequest, Reverted};
+use quorate_admin::history::{Attributes, Preview, RevertRequest, Reverted};
 use quorate_admin::keyspaces::RestoreResult;
 use quorate_kv::keyspace::{Keyspace, Object, ObjectPage};
 use quorate_kv::zookeeper::{Mode, path};
@@ -76,22 +76,6 @@ pub async fn run<B: Backend>(
     revert: &RevertRequest,
     writes: bool,
 ) -> Result<(Preview, Reverted), B::Error> {
-    let (detailed, reverted) = run_detailed(backend, revert, writes).await?;
-    Ok((detailed.preview, reverted))
-}
-
-/// Like [`run`], with the changes of ACLs and other attributes.
-///
-/// # Errors
-/// Those of the backend.
-///
-/// # Panics
-/// If the prefix is not in a [`Keyspace`].
-pub async fn run_detailed<B: Backend>(
-    backend: &B,
-    revert: &RevertRequest,
-    writes: bool,
-) -> Result<(DetailedPreview, Reverted), B::Error> {
     let mut attributes = Attributes::default();
     let (keyspace, name) = Keyspace::split(&revert.prefix).expect("the caller has checked the prefix");
     let prefix = match keyspace {
@@ -112,10 +96,9 @@ pub async fn run_detailed<B: Backend>(
     if keyspace == Keyspace::ZooKeeper {
         rules.compare_lineage(&prefix).await?;
     }
-    let (preview, reverted) = engine::run(rules, writes).await?;
-    let mut detailed = DetailedPreview::from(preview);
-    detailed.attributes = Some(attributes);
-    Ok((detailed, reverted))
+    let (mut preview, reverted) = engine::run(rules, writes).await?;
+    preview.attributes = Some(attributes);
+    Ok((preview, reverted))
 }
 
 fn is_below(name: &[u8], path: &[u8]) -> bool {

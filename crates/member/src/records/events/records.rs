@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use quorate_admin::Millis;
-use quorate_admin::cluster::{DetailedEvent, Event, EventKind};
+use quorate_admin::cluster::{Event, EventKind, ListedEvent};
 use serde::{Deserialize, Serialize};
 
 /// Longer messages are truncated.
@@ -161,7 +161,7 @@ pub(super) fn latest(mut records: Vec<Record>, since: Millis, limit: usize) -> V
 
 /// Merges the members' [latest events](crate::Common::recent_events) and returns at most `limit`, newest first.
 /// Of an event that several have recorded, the earliest copy is kept, because a member may apply an entry late.
-pub fn merge_detailed(members: impl IntoIterator<Item = Vec<Record>>, limit: usize) -> Vec<DetailedEvent> {
+pub fn merge(members: impl IntoIterator<Item = Vec<Record>>, limit: usize) -> Vec<ListedEvent> {
     let oldest_first = members.into_iter().flat_map(|records| records.into_iter().rev());
     let mut all: Vec<Record> = oldest_first.collect();
     sort(&mut all);
@@ -170,10 +170,9 @@ pub fn merge_detailed(members: impl IntoIterator<Item = Vec<Record>>, limit: usi
     all.into_iter()
         .rev()
         .take(limit)
-        .map(|record| {
-            let mut detailed = DetailedEvent::default();
-            (detailed.topic, detailed.event) = (record.topic().map(str::to_owned), record.event);
-            detailed
+        .map(|record| ListedEvent {
+            topic: record.topic().map(str::to_owned),
+            event: record.event,
         })
         .collect()
 }
@@ -220,7 +219,7 @@ mod tests {
         assert_eq!(times(&latest(records.to_vec(), 0, 1)), [7]);
 
         let lagging = vec![alarm(8, Some("a")), alarm(7, None)];
-        let merged = merge_detailed([lagging, latest(records.to_vec(), 0, 9)], 9);
+        let merged = merge([lagging, latest(records.to_vec(), 0, 9)], 9);
         assert_eq!(
             merged.iter().map(|it| it.event.time).collect::<Vec<_>>(),
             [7, 7, 2, 1]
