@@ -91,7 +91,7 @@ pub fn export_until(
 }
 
 fn read_error(error: quorate_kv::Error) -> io::Error {
-    let kind = if error.is_closed() {
+    let kind = if error == quorate_kv::Error::Closed {
         io::ErrorKind::ConnectionAborted
     } else {
         io::ErrorKind::Other

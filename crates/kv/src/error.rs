@@ -108,16 +108,12 @@ pub enum Error {
     /// This node could not read its store. From a command, this is no answer: the node's state has failed.
     #[error("etcdserver: store: {0}")]
     Storage(String),
+    /// A view was read after a shutdown or a repair had closed its store. A command never ends with this.
+    #[error("etcdserver: store: the database has been closed")]
+    Closed,
 }
 
 impl Error {
-    /// Whether a read failed only because a shutdown or a repair has closed the store. This enum is exhaustive and
-    /// released, so that cannot have a variant.
-    #[doc(hidden)]
-    pub fn is_closed(&self) -> bool {
-        matches!(self, Error::Storage(why) if *why == redb::Error::DatabaseClosed.to_string())
-    }
-
     /// The status code of the error.
     pub fn code(&self) -> Code {
         match self {
@@ -134,7 +130,7 @@ impl Error {
             Error::NoSpace => Code::ResourceExhausted,
             Error::Corrupt => Code::DataLoss,
             Error::Auth(error) => error.code(),
-            Error::Malformed(_) | Error::Storage(_) => Code::Internal,
+            Error::Malformed(_) | Error::Storage(_) | Error::Closed => Code::Internal,
         }
     }
 }

@@ -244,7 +244,7 @@ fn a_read_of_a_closed_store_is_not_damage() {
     let (digest, mut stream) = (kv.digest().unwrap(), kv.snapshot().unwrap());
     let view = kv.read_view();
     kv.rebuild(kv.applied(), &mut &snapshot(&kv)[..]).unwrap();
-    assert!(view.hash().unwrap_err().is_closed());
+    assert_eq!(view.hash().err(), Some(quorate_kv::Error::Closed));
     for error in [digest().unwrap_err(), stream.read_chunk(1 << 20).unwrap_err()] {
         assert!(quorate_base::Damage::of(&error).is_none(), "{error}");
     }

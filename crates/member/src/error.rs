@@ -186,10 +186,9 @@ impl Error {
 
 impl From<quorate_kv::Error> for Error {
     fn from(error: quorate_kv::Error) -> Error {
-        if error.is_closed() {
-            Error::Stopped
-        } else {
-            Error::Store(error)
+        match error {
+            quorate_kv::Error::Closed => Error::Stopped,
+            error => Error::Store(error),
         }
     }
 }

@@ -16,6 +16,7 @@ use crate::rules::kv::Kv;
 use crate::rules::list::Work;
 use crate::rules::output::Output;
 use crate::rules::streamed::StreamedResponse;
+use crate::rules::unreadable::Unreadable;
 
 /// What [`Kv::apply_entry`] returns. The store, its events and the error of a refused command do not depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -139,10 +140,13 @@ impl Kv {
             Kind::Catalog => self.apply_catalog(at, entry),
         };
         // Every failed read arrives here, whether it happened in a check or between two writes.
-        if let Err(Error::Storage(why)) = &result {
-            self.fail(why);
-        }
-        result
+        let why = match result {
+            Err(Error::Storage(why)) => why,
+            Err(Error::Closed) => Unreadable::Closed.to_string(),
+            result => return result,
+        };
+        self.fail(&why);
+        Err(Error::Storage(why))
     }
 
     /// The detail of the entry that was just applied to the store at revision `before`.

@@ -13,28 +13,40 @@ use crate::store::view::ReadError;
 
 /// Why this member cannot finish a command. The store may hold a part of the command's writes.
 #[derive(Debug, thiserror::Error)]
-#[error("{0}")]
-pub(crate) struct Unreadable(Box<str>);
+pub(crate) enum Unreadable {
+    #[error("{0}")]
+    Failed(Box<str>),
+    /// Some of the code that commands use also reads views, which can outlive their store.
+    #[error("the database has been closed")]
+    Closed,
+}
 
 impl Unreadable {
     /// A row is missing, although other rows say that it exists.
     #[cold]
     pub(crate) fn missing(what: &str) -> Unreadable {
-        Unreadable(format!("the file `{FILE}` is corrupt: {what} is missing").into())
+        Unreadable::Failed(format!("the file `{FILE}` is corrupt: {what} is missing").into())
     }
 }
 
 impl From<ReadError> for Unreadable {
     #[cold]
     fn from(error: ReadError) -> Unreadable {
-        Unreadable(error.to_string().into())
+        if error.is_closed() {
+            Unreadable::Closed
+        } else {
+            Unreadable::Failed(error.to_string().into())
+        }
     }
 }
 
 impl From<Unreadable> for Error {
     #[cold]
-    fn from(Unreadable(why): Unreadable) -> Error {
-        Error::Storage(why.into())
+    fn from(error: Unreadable) -> Error {
+        match error {
+            Unreadable::Failed(why) => Error::Storage(why.into()),
+            Unreadable::Closed => Error::Closed,
+        }
     }
 }
 
@@ -42,7 +54,8 @@ impl From<Unreadable> for Error {
 /// This is not a `From`, since `?` would then turn any refusal into a failure of the store.
 pub(crate) fn must_read<T>(result: Result<T, Error>) -> Result<T, Unreadable> {
     result.map_err(|error| match error {
-        Error::Storage(why) => Unreadable(why.into()),
-        other => Unreadable(other.to_string().into()),
+        Error::Storage(why) => Unreadable::Failed(why.into()),
+        Error::Closed => Unreadable::Closed,
+        other => Unreadable::Failed(other.to_string().into()),
     })
 }

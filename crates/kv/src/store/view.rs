@@ -43,9 +43,21 @@ pub(crate) use deleted::{Boxed, Deleted, DerivedRows};
 #[error(transparent)]
 pub(crate) struct ReadError(io::Error);
 
+impl ReadError {
+    /// Whether the only cause is that a shutdown or a repair has closed the store.
+    pub(crate) fn is_closed(&self) -> bool {
+        let cause = self.0.get_ref().and_then(|inner| inner.downcast_ref());
+        matches!(cause, Some(redb::Error::DatabaseClosed))
+    }
+}
+
 impl From<ReadError> for error::Error {
     fn from(e: ReadError) -> error::Error {
-        error::Error::Storage(e.to_string())
+        if e.is_closed() {
+            error::Error::Closed
+        } else {
+            error::Error::Storage(e.to_string())
+        }
     }
 }
 
