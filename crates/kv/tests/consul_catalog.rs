@@ -33,7 +33,7 @@ fn entry_from(is_single_host: bool, level: u32, command: Command) -> bytes::Byte
     (extension.knows_hosts, extension.may_move) = (level >= HOSTS_LEVEL, level >= HOSTS_LEVEL);
     extension.knows_host_checks = level >= HOST_CHECKS_LEVEL;
     extension.is_single_host = extension.knows_host_checks && is_single_host;
-    Proposal { id: 1, command }.to_extended_entry(None, extension)
+    Proposal { id: 1, command }.to_entry(None, extension)
 }
 
 fn run(kv: &mut Kv, command: Command) -> Option<Rejection> {

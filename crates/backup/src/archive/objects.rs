@@ -105,8 +105,11 @@ fn is_denied(error: &object_store::Error) -> bool {
 
 /// Where an archive is kept. Its directory need not be there yet.
 #[derive(Clone, Debug)]
-// Released as a tuple struct: the URL, the keys, and whether encryption is turned off.
-pub struct Place(pub(super) String, Option<Keys>, bool);
+pub struct Place {
+    pub(super) url: String,
+    keys: Option<Keys>,
+    is_encryption_off: bool,
+}
 
 impl Place {
     /// Checks the URL, and the settings of an object store. Touches no directory and opens no connection.
@@ -117,37 +120,47 @@ impl Place {
         if directory(url).is_none() {
             Archive::open(url)?;
         }
-        Ok(Place(url.to_owned(), None, false))
+        Ok(Place {
+            url: url.to_owned(),
+            keys: None,
+            is_encryption_off: false,
+        })
     }
 
     /// Encrypts what is written there.
     #[must_use]
     pub fn with_keys(self, keys: Keys) -> Place {
-        Place(self.0, Some(keys), self.2)
+        Place {
+            keys: Some(keys),
+            ..self
+        }
     }
 
     /// Turns encryption off: clear text is written there even if the backup was encrypted, provided that no other
     /// member encrypts. The keys then only decrypt earlier timelines.
     #[must_use]
     pub fn unencrypted(self) -> Place {
-        Place(self.0, self.1, true)
+        Place {
+            is_encryption_off: true,
+            ..self
+        }
     }
 
     /// Whether encryption was [turned off](Place::unencrypted).
     #[doc(hidden)]
     pub fn is_encryption_off(&self) -> bool {
-        self.2
+        self.is_encryption_off
     }
 
     /// The IDs of all its keys, in order.
     #[doc(hidden)]
     pub fn key_ids(&self) -> Vec<&str> {
-        self.1.iter().flat_map(Keys::ids).collect()
+        self.keys.iter().flat_map(Keys::ids).collect()
     }
 
     /// The ID of the key that encrypts what is written there.
     pub(super) fn key_in_use(&self) -> Option<&str> {
-        self.1
+        self.keys
             .as_ref()
             .filter(|_| !self.is_encryption_off())
             .map(Keys::id)
@@ -158,20 +171,20 @@ impl Place {
     /// # Errors
     /// If there is no archive now.
     pub fn open_existing(&self) -> Result<Archive, ArchiveError> {
-        let encryption = self.1.clone().map(|keys| Encryption {
+        let encryption = self.keys.clone().map(|keys| Encryption {
             keys,
             accepts_unencrypted: self.is_encryption_off(),
             is_off: self.is_encryption_off(),
         });
         Ok(Archive {
             encryption,
-            ..Archive::open(&self.0)?
+            ..Archive::open(&self.url)?
         })
     }
 
     /// The directory, unless the archive is in an object store.
     pub fn directory(&self) -> Option<&std::path::Path> {
-        directory(&self.0).map(std::path::Path::new)
+        directory(&self.url).map(std::path::Path::new)
     }
 
     /// Opens the archive. If its directory is missing, makes it, for its owner alone.
@@ -181,7 +194,7 @@ impl Place {
     pub fn open(&self) -> Result<Archive, ArchiveError> {
         if let Some(path) = self.directory() {
             let is_new = !path.exists();
-            DirDisk::open(path).map_err(|error| wrong(&self.0, error))?;
+            DirDisk::open(path).map_err(|error| wrong(&self.url, error))?;
             if is_new {
                 tracing::warn!(
                     directory = %path.display(),
@@ -194,7 +207,7 @@ impl Place {
 
     /// The location without credentials.
     pub(super) fn redacted(&self) -> String {
-        redact(&self.0)
+        redact(&self.url)
     }
 
     /// Like [`open`](Place::open), for a member. No archive is begun in place of the one in its record.

@@ -38,7 +38,7 @@ pub struct Health {
 impl Backup {
     /// Where the archive is, without credentials.
     pub fn location(&self) -> String {
-        redact(&self.options.place.0)
+        redact(&self.options.place.url)
     }
 
     /// The current state. It does not access the archive.

@@ -74,11 +74,6 @@ impl Lessor {
         };
     }
 
-    /// Whether this member leads.
-    pub fn is_leading(&self) -> bool {
-        self.leading
-    }
-
     /// A grant was applied. This has no effect unless this member leads.
     pub fn grant(&mut self, lease: Lease, now: u64) {
         if self.leading {

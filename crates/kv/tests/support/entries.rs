@@ -42,7 +42,7 @@ pub fn entry() -> impl Strategy<Value = Entry> {
         }),
         2 => (who(), catalog()).prop_map(|(who, command)| {
             let proposal = catalog::Proposal { id: 1, command: Some(command.clone()) };
-            named("catalog", &command, proposal.to_entry(who.as_ref()))
+            named("catalog", &command, proposal.to_entry(who.as_ref(), Default::default()))
         }),
         3 => (who(), keyspace())
             .prop_map(|(who, command)| named("keyspace", &command, command.encode(who.as_ref()))),

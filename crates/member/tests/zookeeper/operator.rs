@@ -293,7 +293,7 @@ async fn requests_count_under_the_prefix_of_their_data() {
     for command in [batch, Command::Close(WRITER)] {
         one.replica
             .zookeeper()
-            .record_tree_writes(client, &command.encode());
+            .record_tree_results(client, &command.encode(), &[]);
     }
     one.replica.zookeeper().record_tree_read(client, b"/app/a", 100);
     let root = one

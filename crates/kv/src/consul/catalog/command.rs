@@ -171,12 +171,7 @@ impl Proposal {
     }
 
     /// Encodes it for the log.
-    pub fn to_entry(&self, who: Option<&Requester>) -> Bytes {
-        self.to_extended_entry(who, Extension::default())
-    }
-
-    /// The same with further fields.
-    pub fn to_extended_entry(&self, who: Option<&Requester>, extension: Extension) -> Bytes {
+    pub fn to_entry(&self, who: Option<&Requester>, extension: Extension) -> Bytes {
         let mut out = Vec::new();
         put_header(&mut out, who);
         out.push(CATALOG);

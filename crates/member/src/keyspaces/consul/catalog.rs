@@ -301,7 +301,7 @@ pub(super) async fn propose(
         id: RandomState::default().hash_one(0),
         command: Some(command),
     }
-    .to_extended_entry(who.as_ref(), extension);
+    .to_entry(who.as_ref(), extension);
     match permit.propose_detailed(entry, |_, _| ()).await? {
         (applied, Some(Kept::Small(Detail::Catalog(outcome)))) => Ok((outcome, applied.revision)),
         _ => Err(Error::mismatched_response()),

@@ -35,11 +35,6 @@ fn touch(op: &Op) -> Option<Touch<'_>> {
 }
 
 impl ZooKeeper {
-    /// Records the writes in an encoded [`Command`] that was applied, as if all had succeeded.
-    pub fn record_tree_writes(&self, client: TreeClient, command: &Bytes) {
-        self.record_tree_results(client, command, &[]);
-    }
-
     /// Records the writes in an encoded [`Command`] that was applied. `results` has the [`Effect::Written`] of each
     /// request. It may be empty if none of them has failed or deleted a node.
     pub fn record_tree_results(&self, client: TreeClient, command: &Bytes, results: &[Effect]) {
