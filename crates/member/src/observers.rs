@@ -9,12 +9,12 @@ use quorate_kv::watch::Meter;
 use quorate_kv::{Applied, Command, Detail, EventBatch, Kv, Response};
 use tokio::sync::mpsc;
 
-use crate::cluster::archiver::Archiver;
 use crate::cluster::repair::Repairs;
 use crate::gate::auth::Authentication;
 use crate::gate::budget::Budget;
 use crate::gate::results::Results;
 use crate::gate::waiters::Waiters;
+use crate::hooks::Archiver;
 use crate::keyspaces::etcd::hub::ChargedBatch;
 use crate::keyspaces::{consul, zookeeper};
 use crate::records::Records;

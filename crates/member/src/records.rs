@@ -1,7 +1,9 @@
 //! What a member records for diagnostics: its activity, its events, and the journal of revisions. The layers above write
-//! here, and no request depends on it.
+//! here, and no request depends on it. [`Common`](common::Common), the handle of this layer,
+//! joins the records to the gate.
 
 pub(crate) mod activity;
+pub(crate) mod common;
 pub mod events;
 pub(crate) mod journal;
 pub(crate) mod lease_owners;

@@ -1,9 +1,7 @@
 //! What a continuous backup needs from a replica. The backup itself is in `quorate-backup`.
 
-use std::fmt::Debug;
-
 use bytes::Bytes;
-use quorate_base::{Disk, Index, LogRetention, NodeId};
+use quorate_base::{Index, NodeId};
 use quorate_kv::{Command, Response};
 
 use crate::gate::auth::USERS_LEVEL;
@@ -13,41 +11,8 @@ use crate::{Error, Unchecked};
 /// The feature level from which all members apply an encryption marker alike.
 const ENCRYPTION_MARKER_LEVEL: u32 = 7;
 
-/// Follows the state machine on behalf of a backup. The methods run on the node's thread and must be quick.
-pub trait Archiver: Debug + Send + Sync {
-    /// The store was opened at this index and revision.
-    fn opened(&self, disk: &dyn Disk, applied: Index, revision: i64);
-
-    /// The store has applied an entry or installed a snapshot.
-    fn applied(&self, index: Index, revision: i64);
-
-    /// Reports the last [encryption marker](Command::encryption_marker), before the entry or snapshot that has it counts
-    /// as applied.
-    #[doc(hidden)]
-    fn marked(&self, _is_encrypted: bool) {}
-
-    /// The entries that the log must keep because they are not archived yet.
-    fn log_retention(&self) -> LogRetention;
-
-    /// The archive's position, for members that ask with [`Unchecked::archive_position_at`]. Empty if it is
-    /// unknown.
-    fn encoded_position(&self) -> Bytes;
-
-    /// The ID of the key that encrypts the archive, for members that ask with [`Unchecked::archive_key_at`]. Empty
-    /// if there is none.
-    #[doc(hidden)]
-    fn key_id(&self) -> String {
-        String::new()
-    }
-
-    /// The archive's location without credentials, for members that ask with [`Unchecked::archive_location_at`].
-    fn location(&self) -> String {
-        String::new()
-    }
-}
-
 impl Unchecked {
-    /// The [encoded position](Archiver::encoded_position) that another member knows. `None` if it does not
+    /// The [encoded position](crate::Archiver::encoded_position) that another member knows. `None` if it does not
     /// answer.
     pub async fn archive_position_at(&self, member: NodeId) -> Option<Bytes> {
         peer_requests::send(self.own_store(), member, &Request::BackupPosition)
@@ -55,13 +20,12 @@ impl Unchecked {
             .ok()
     }
 
-    /// Another member's [key ID](Archiver::key_id). `None` if it does not answer.
-    #[doc(hidden)]
+    /// Another member's [key ID](crate::Archiver::key_id). `None` if it does not answer.
     pub async fn archive_key_at(&self, member: NodeId) -> Option<String> {
         self.text_from(member, &Request::BackupKey).await
     }
 
-    /// Another member's [location](Archiver::location). `None` if it does not answer; 0.4.0 never does.
+    /// Another member's [location](crate::Archiver::location). `None` if it does not answer; 0.4.0 never does.
     pub async fn archive_location_at(&self, member: NodeId) -> Option<String> {
         self.text_from(member, &Request::BackupLocation).await
     }
@@ -89,7 +53,6 @@ impl Unchecked {
     ///
     /// # Errors
     /// [`Error::UpgradeRequired`] until the upgrade from 0.3.0 is finalized, and those of any write.
-    #[doc(hidden)]
     pub async fn mark_backup_encrypted(&self, is_encrypted: bool) -> Result<(), Error> {
         if self.node().feature_level() < ENCRYPTION_MARKER_LEVEL {
             return Err(Error::UpgradeRequired);

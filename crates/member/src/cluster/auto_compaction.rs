@@ -9,18 +9,8 @@ use std::time::Duration;
 use quorate_base::Term;
 use quorate_kv::Command;
 
-use crate::Cluster;
-use crate::error::Error;
 use crate::store::leader_job::{self, LeaderJob};
-
-/// How much history is kept.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Retention {
-    /// The history of this much time.
-    Time(Duration),
-    /// This many revisions.
-    Revisions(i64),
-}
+use crate::{Cluster, Error, Retention};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

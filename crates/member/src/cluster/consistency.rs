@@ -25,17 +25,6 @@ use alarm::{UNCLEAR, act_on, raise_for_all, remedy, resolve_undecided, retry_ala
 pub(crate) use alarm::{clear_alarm, raise};
 pub(crate) use restart::confirmed_by_peer;
 
-/// When members compare their keys. Each comparison reads all of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ConsistencyChecks {
-    /// A member compares before it serves data.
-    pub at_start: bool,
-    /// The leader compares this often. If it is set, each member also compares after a restart, while it serves.
-    pub every: Option<Duration>,
-    /// The leader looks this often whether there was a compaction, and compares after it.
-    pub after_compactions: Option<Duration>,
-}
-
 /// How often the leader looks whether a periodic comparison is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 /// A comparison reads the stores of all members, so the pause between two attempts to confirm one doubles up to this.

@@ -28,30 +28,8 @@ use history::History;
 
 /// How often the node is asked about repairs of its log.
 const LOG_POLL: Duration = Duration::from_secs(1);
-/// The period of [`RepairOptions::store_limit`].
+/// The period of [`store_limit`](crate::RepairOptions::store_limit).
 pub(crate) const LIMIT_PERIOD: Duration = Duration::from_secs(3600);
-
-/// How a member looks for damage and repairs it.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct RepairOptions {
-    /// How often the store may be rebuilt within an hour. A member that needs more stops. 0 turns repair off.
-    pub store_limit: u32,
-    /// Every block of the log and the store is verified within this time. `None`: only on request.
-    pub scrub_interval: Option<Duration>,
-    /// The most bytes per second with which this member sends its store to others, or scrubs it.
-    pub copy_rate: u64,
-}
-
-impl Default for RepairOptions {
-    fn default() -> RepairOptions {
-        RepairOptions {
-            store_limit: 3,
-            scrub_interval: Some(Duration::from_secs(24 * 3600)),
-            copy_rate: 1 << 30,
-        }
-    }
-}
 
 /// What a member knows about its damage and repairs.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! Runs the checks of Consul's catalog. The leader does this, whether or not it listens for Consul clients, and
-//! replicates only changes of status. `schedule` decides, `peers` has the questions between members, a [`Prober`]
-//! makes the connections, and `reports` informs operators.
+//! replicates only changes of status. `schedule` decides, `peers` has the questions between members, a
+//! [`Prober`](crate::Prober) makes the connections, and `reports` informs operators.
 
 mod peers;
 mod reports;
@@ -12,11 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use prost::Message;
 use quorate_base::Term;
 use quorate_env::JoinSet;
-use quorate_kv::consul::catalog::{Command, Definition, Probe, RECORD_PREFIX, Record, Report, Status};
+use quorate_kv::consul::catalog::{Command, Definition, RECORD_PREFIX, Record, Report};
 use quorate_kv::reserved::Limit;
 use quorate_kv::{EventBatch, EventKind};
 use tokio::runtime::Handle as Runtime;
@@ -26,7 +25,7 @@ use tokio::time::Instant;
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
 use crate::store::leader_job::{self, LeaderJob};
-use crate::{Consul, Error, now_millis};
+use crate::{Consul, Error, Verdict, now_millis};
 pub use peers::refresh_outputs;
 pub(crate) use peers::{answer, passes, renew};
 pub use reports::CheckSummary;
@@ -42,29 +41,6 @@ const EVENT_INTERVAL: Duration = Duration::from_secs(2);
 const COMMAND_BYTES: usize = 64 << 10;
 /// Their number. Each rewrites a whole record.
 const COMMAND_UPDATES: usize = 64;
-
-/// Makes the connections of HTTP and TCP checks.
-pub trait Prober: std::fmt::Debug + Send + Sync {
-    /// Probes a target, within the probe's timeout.
-    fn probe<'a>(&'a self, probe: &'a Probe) -> BoxFuture<'a, Verdict>;
-
-    /// How many probes may run at a time.
-    fn concurrency(&self) -> usize;
-
-    /// The runtime for probes and their timers.
-    fn runtime(&self) -> Runtime;
-}
-
-/// The result of a probe, with its output.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// The target has responded.
-    Responded(Status, String),
-    /// It has not, which may be this member's fault.
-    Unreachable(String),
-    /// The operator has not allowed this member to connect to it.
-    Forbidden(String),
-}
 
 /// What the leader's task shares with the state machine and with requests.
 #[derive(Debug, Default)]
