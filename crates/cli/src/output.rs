@@ -209,18 +209,7 @@ pub fn counted(count: impl std::fmt::Display, singular: &str, plural: &str) -> S
 
 /// Formats a number of bytes in B, KiB, MiB and so on, in at most 9 columns.
 pub fn size(bytes: i64) -> String {
-    let mut value = bytes.max(0) as f64;
-    for unit in ["B", "KiB", "MiB", "GiB"] {
-        if value < 999.95 {
-            return if unit == "B" {
-                format!("{value} B")
-            } else {
-                format!("{value:.1} {unit}")
-            };
-        }
-        value /= 1024.0;
-    }
-    format!("{value:.1} TiB")
+    quorate_member::units::format_size(bytes.max(0).unsigned_abs())
 }
 
 #[cfg(test)]

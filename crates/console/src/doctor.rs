@@ -33,6 +33,7 @@ use quorate_admin::doctor::{Diagnosis, DoctorRequest, Finding, Severity};
 use quorate_admin::upgrade::{Upgrade, UpgradeRequest};
 use quorate_admin::wire::Failure;
 use quorate_admin::witness::{Witness, WitnessRequest};
+use quorate_member::units::format_size as size;
 use quorate_member::{Caller, Reporter};
 
 use crate::cluster::health::{alarms, names, reports};
@@ -345,12 +346,4 @@ pub(crate) fn duration(millis: u64) -> String {
         seconds @ ..172_800 => format!("{} hours", seconds / 3600),
         seconds => format!("{} days", seconds / 86_400),
     }
-}
-
-/// A size in the binary units that the command line uses.
-fn size(bytes: u64) -> String {
-    let units = [(1_u64 << 40, "TiB"), (1 << 30, "GiB"), (1 << 20, "MiB")];
-    let unit = units.into_iter().find(|(unit, _)| bytes >= *unit);
-    let (unit, name) = unit.unwrap_or((1 << 10, "KiB"));
-    format!("{:.1} {name}", bytes as f64 / unit as f64)
 }

@@ -15,7 +15,6 @@ mod body;
 mod catalog;
 mod cluster;
 mod dns;
-mod duration;
 mod error;
 mod failures;
 mod json;

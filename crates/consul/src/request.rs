@@ -11,12 +11,13 @@ use axum::http::{self, HeaderMap, Method, header};
 use bytes::Bytes;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode, percent_encode};
 use quorate_member::budget::Link;
+use quorate_member::units::parse_duration;
 use quorate_member::{Caller, Consul, QueryOptions};
 
 use crate::body::Content;
 use crate::error::{Error, bad_request, invalid};
 use crate::text::{Quoted, is_unprintable};
-use crate::{Frontend, Peer, duration};
+use crate::{Frontend, Peer};
 
 const DEFAULT_WAIT: Duration = Duration::from_secs(300);
 const MAX_WAIT: Duration = Duration::from_secs(600);
@@ -268,7 +269,7 @@ impl Request {
 
     /// The consistency mode, and how long to block.
     pub fn query_options(&self) -> Result<QueryOptions, Error> {
-        let duration = |text: &Bytes| duration::parse(&String::from_utf8_lossy(text)).ok();
+        let duration = |text: &Bytes| parse_duration(&String::from_utf8_lossy(text)).ok();
         let positive = |nanos: i64| {
             u64::try_from(nanos)
                 .ok()

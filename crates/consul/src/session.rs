@@ -7,14 +7,15 @@ use axum::response::Response;
 use bytes::Bytes;
 use quorate_kv::consul::{Behavior, Items, Query, Session, SessionId};
 use quorate_member::QueryOptions;
+use quorate_member::units::parse_duration;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 
+use crate::cluster;
 use crate::error::{Error, bad_request, invalid};
 use crate::json::Array;
 use crate::object::{self, object};
 use crate::request::Request;
-use crate::{cluster, duration};
 
 const SECOND: i64 = 1_000_000_000;
 const TTL_NANOS: RangeInclusive<i64> = 10 * SECOND..=24 * 3600 * SECOND;
@@ -95,7 +96,7 @@ fn lock_delay(given: Option<LockDelay>) -> Result<i64, Error> {
         None => DEFAULT_LOCK_DELAY,
         Some(LockDelay::Number(number)) => number as i64,
         Some(LockDelay::Text(text)) => {
-            duration::parse(&text).map_err(|error| undecodable(format_args!("{error} {text}")))?
+            parse_duration(&text).map_err(|error| undecodable(format_args!("{error} {text}")))?
         }
     };
     Ok(if nanos < 1000 {
@@ -110,7 +111,7 @@ fn ttl(text: &str) -> Result<Duration, Error> {
     let nanos = if text.is_empty() {
         Ok(0)
     } else {
-        duration::parse(text)
+        parse_duration(text)
     };
     let nanos = nanos.map_err(|error| invalid(format!("Session TTL '{text}' invalid: {error} {text}")))?;
     if nanos != 0 && !TTL_NANOS.contains(&nanos) {

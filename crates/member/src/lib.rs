@@ -60,6 +60,7 @@ mod replica;
 mod start;
 mod store;
 pub mod supervise;
+pub mod units;
 mod urls;
 
 use handles::Handles;

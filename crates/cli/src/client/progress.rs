@@ -5,6 +5,8 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use quorate_member::units::format_size as size;
+
 use crate::logging::Stream;
 use crate::output;
 
@@ -113,10 +115,6 @@ pub struct Done {
     pub done: u64,
     /// This may grow.
     pub all: u64,
-}
-
-fn size(bytes: u64) -> String {
-    output::size(bytes.try_into().unwrap_or(i64::MAX))
 }
 
 fn text(what: &str, done: Option<Done>, with_bar: bool, amount: fn(u64) -> String) -> String {

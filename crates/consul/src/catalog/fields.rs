@@ -1,12 +1,13 @@
 //! [`Fields`]: a JSON object of a registration. Clients send every field that their version knows, so an unsupported
 //! field is an error only if it has a value.
 
+use quorate_member::units::parse_duration;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use crate::error::{Error, bad_request};
+use crate::object;
 use crate::request::Request;
-use crate::{duration, object};
 
 const MAX_BODY_BYTES: usize = 64 << 10;
 
@@ -78,7 +79,7 @@ impl Fields {
         let nanos = match self.remove(name).filter(|value| !is_zero(value)) {
             None => 0,
             Some(Value::String(text)) => {
-                duration::parse(&text).map_err(|error| undecodable(format_args!("{error} {text}")))?
+                parse_duration(&text).map_err(|error| undecodable(format_args!("{error} {text}")))?
             }
             Some(other) => other
                 .as_f64()

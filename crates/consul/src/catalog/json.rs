@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use quorate_kv::consul::catalog::{Check, Definition, Endpoint, Instance, Record, Service};
+use quorate_member::units::format_duration;
 use serde::{Serialize, Serializer};
 use serde_json::json;
 
 use super::fields::is_zero;
-use crate::duration;
 
 type Pairs = BTreeMap<String, String>;
 
@@ -117,11 +117,11 @@ fn definition<S: Serializer>(definition: &Option<&Definition>, out: S) -> Result
     }
     let fields = [
         (kind, json!(target)),
-        ("Interval", json!(duration::format(definition.interval_ms))),
-        ("Timeout", json!(duration::format(probe.timeout_ms))),
+        ("Interval", json!(format_duration(definition.interval_ms))),
+        ("Timeout", json!(format_duration(probe.timeout_ms))),
         (
             "DeregisterCriticalServiceAfter",
-            json!(duration::format(definition.deregister_ms)),
+            json!(format_duration(definition.deregister_ms)),
         ),
         ("Method", json!(probe.method)),
         ("Header", json!(headers)),

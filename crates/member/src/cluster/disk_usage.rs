@@ -13,6 +13,7 @@ use quorate_admin::repair::KeptData;
 use quorate_env::fs;
 
 use crate::Cluster;
+use crate::units::format_size as size;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 /// A shortage names this many items.
@@ -158,13 +159,6 @@ fn shortage(dir: &Path, names: &[String], demand: Demand, free: u64) -> String {
         size(free),
         largest.join(", ")
     )
-}
-
-fn size(bytes: u64) -> String {
-    let units = [(1_u64 << 30, "GiB"), (1 << 20, "MiB")];
-    let unit = units.into_iter().find(|(unit, _)| bytes >= *unit);
-    let (unit, name) = unit.unwrap_or((1 << 10, "KiB"));
-    format!("{:.1} {name}", bytes as f64 / unit as f64)
 }
 
 #[cfg(test)]

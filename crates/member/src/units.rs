@@ -1,6 +1,10 @@
-//! Durations as Go writes them: an optional sign, then decimal numbers with units, such as `1m30.5s`.
+//! Sizes and durations as text, for the member, its front ends and the command line. Durations are Go's: an optional
+//! sign, then decimal numbers with units, such as `1m30.5s`.
 
-const UNITS: [(&str, i128); 8] = [
+use std::time::Duration;
+
+/// Go's units in nanoseconds, and then days.
+const UNITS: [(&str, i128); 9] = [
     ("ns", 1),
     ("us", 1_000),
     ("µs", 1_000),
@@ -9,21 +13,41 @@ const UNITS: [(&str, i128); 8] = [
     ("s", 1_000_000_000),
     ("m", 60_000_000_000),
     ("h", 3_600_000_000_000),
+    ("d", 86_400_000_000_000),
 ];
+const GO_UNITS: &[(&str, i128)] = UNITS.split_at(8).0;
 
 /// Why a text is not a duration. The messages are Go's, without the text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum DurationError {
+pub enum DurationError {
+    /// A number is missing, malformed or too large.
     #[error("time: invalid duration")]
     Invalid,
+    /// A number has no unit.
     #[error("time: missing unit in duration")]
     MissingUnit,
+    /// A unit does not exist.
     #[error("time: unknown unit in duration")]
     UnknownUnit,
 }
 
+/// Formats a number of bytes in B, KiB, MiB and so on, in at most 9 columns.
+pub fn format_size(bytes: u64) -> String {
+    if bytes < 1000 {
+        return format!("{bytes} B");
+    }
+    let mut value = bytes as f64;
+    for unit in ["KiB", "MiB", "GiB"] {
+        value /= 1024.0;
+        if value < 999.95 {
+            return format!("{value:.1} {unit}");
+        }
+    }
+    format!("{:.1} TiB", value / 1024.0)
+}
+
 /// Writes milliseconds as Go does.
-pub(crate) fn format(millis: u64) -> String {
+pub fn format_duration(millis: u64) -> String {
     let (hours, minutes, seconds) = (
         millis / 3_600_000,
         millis / 60_000 % 60,
@@ -37,8 +61,24 @@ pub(crate) fn format(millis: u64) -> String {
     }
 }
 
-/// Returns nanoseconds.
-pub(crate) fn parse(text: &str) -> Result<i64, DurationError> {
+/// Go's `time.ParseDuration`. Returns nanoseconds.
+///
+/// # Errors
+/// If Go refuses the text.
+pub fn parse_duration(text: &str) -> Result<i64, DurationError> {
+    parse_with(GO_UNITS, text)
+}
+
+/// Parses the duration of a flag, which has no sign and may have days of 24 hours.
+pub fn parse_flag_duration(text: &str) -> Option<Duration> {
+    if text.starts_with(['-', '+']) {
+        return None;
+    }
+    let nanos = parse_with(&UNITS, text).ok()?;
+    Some(Duration::from_nanos(nanos.unsigned_abs()))
+}
+
+fn parse_with(units: &[(&str, i128)], text: &str) -> Result<i64, DurationError> {
     let mut rest = text.strip_prefix(['-', '+']).unwrap_or(text);
     if rest == "0" {
         return Ok(0);
@@ -57,7 +97,7 @@ pub(crate) fn parse(text: &str) -> Result<i64, DurationError> {
         } else {
             DurationError::UnknownUnit
         };
-        let (_, nanos) = UNITS.iter().find(|(name, _)| *name == unit).ok_or(unknown)?;
+        let (_, nanos) = units.iter().find(|(name, _)| *name == unit).ok_or(unknown)?;
         let fraction = &fraction[..fraction.len().min(18)];
         let digits = |text: &str| {
             format!("0{text}")
@@ -94,7 +134,25 @@ mod tests {
             ("10", Err(MissingUnit)),
             ("1d", Err(UnknownUnit)),
         ] {
-            assert_eq!(parse(text), expected, "{text}");
+            assert_eq!(parse_duration(text), expected, "{text}");
         }
+    }
+
+    #[test]
+    fn flags_have_days_and_no_sign() {
+        assert_eq!(parse_flag_duration("1d12h"), Some(Duration::from_secs(129_600)));
+        assert_eq!(parse_flag_duration("0"), Some(Duration::ZERO));
+        for text in ["", "5", "5 s", "1.2.3s", "-5s", "+5s"] {
+            assert_eq!(parse_flag_duration(text), None, "{text:?}");
+        }
+    }
+
+    #[test]
+    fn a_size_has_at_most_three_digits_before_the_point() {
+        let sizes = [999, 1000, 1_023_948, 1_023_949, 2 << 30, 3 << 40].map(format_size);
+        assert_eq!(
+            sizes,
+            ["999 B", "1.0 KiB", "999.9 KiB", "1.0 MiB", "2.0 GiB", "3.0 TiB"]
+        );
     }
 }
