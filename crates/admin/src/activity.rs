@@ -28,7 +28,6 @@ requests! {
 
 choices! {
     /// The protocol of a client.
-    #[non_exhaustive]
     Protocol {
         /// etcd's, over gRPC or JSON.
         #[default]
@@ -45,7 +44,6 @@ choices! {
 
 records! {
     /// Recent activity. Rates are estimates from a sample of the requests.
-    #[non_exhaustive]
     Activity {
         /// The rates are averages over this many seconds.
         pub window_seconds: f64,
@@ -74,7 +72,6 @@ records! {
     }
 
     /// The requests for one prefix, or from one client or user, including those that failed.
-    #[non_exhaustive]
     Traffic {
         /// The name and the successful requests.
         #[serde(flatten)]
@@ -86,7 +83,6 @@ records! {
     }
 
     /// The requests of one client that fail with one error.
-    #[non_exhaustive]
     ClientError {
         /// The error. It contains no values or passwords.
         pub error: String,
@@ -99,7 +95,6 @@ records! {
     }
 
     /// The memory that one client holds on one member.
-    #[non_exhaustive]
     ClientMemory {
         /// The client's address.
         pub client: Option<String>,
@@ -112,7 +107,6 @@ records! {
     }
 
     /// The watchers of one client.
-    #[non_exhaustive]
     WatchingClient {
         /// The client's address.
         pub client: Option<String>,

@@ -303,7 +303,6 @@ records! {
     }
 
     /// An event with its topic, which members derive and do not store.
-    #[non_exhaustive]
     ListedEvent {
         /// The event.
         #[serde(flatten)]

@@ -84,7 +84,6 @@ impl Cause {
 
 choices! {
     /// Why a revision has deleted keys.
-    #[non_exhaustive]
     Cause {
         /// A client deleted them, directly or in a transaction.
         #[default]
@@ -140,7 +139,6 @@ records! {
     }
 
     /// A new ACL of a ZooKeeper node.
-    #[non_exhaustive]
     AclChange {
         /// The revision.
         pub revision: i64,
@@ -153,7 +151,6 @@ records! {
     }
 
     /// Who or what deleted the keys of one revision.
-    #[non_exhaustive]
     Deletion {
         /// The revision.
         pub revision: i64,
@@ -214,7 +211,6 @@ records! {
     }
 
     /// What a revert changes about ZooKeeper's nodes or Consul's keys besides their values.
-    #[non_exhaustive]
     Attributes {
         /// The number of existing nodes or keys that get another ACL, mode or flags.
         pub updates: u64,
@@ -223,7 +219,6 @@ records! {
     }
 
     /// One such change.
-    #[non_exhaustive]
     Attribute {
         /// The key.
         pub key: Blob,

@@ -1,6 +1,8 @@
 //! The requests and responses of the admin API, which `quorate-console` serves to the command line and to the web
 //! console. `docs/reference/admin-api.md` describes the calls. This crate has only types.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! A request rejects unknown fields, so that a misspelt `prefix` does not select all keys. A response ignores
 //! them and has defaults for missing ones, so that members and clients of different versions work together.
 //!

@@ -12,7 +12,6 @@ requests! {
 
 choices! {
     /// What a repair replaces.
-    #[non_exhaustive]
     RepairKind {
         /// The store, from another member.
         Store,
@@ -27,7 +26,6 @@ choices! {
     }
 
     /// Whether a member is damaged, and how far its repair has come.
-    #[non_exhaustive]
     RepairState {
         /// No damage is known.
         Healthy,
@@ -48,7 +46,6 @@ choices! {
     }
 
     /// How another member's history conflicts with the reporting member's.
-    #[non_exhaustive]
     ConflictKind {
         /// They share a history, but their committed entries contradict each other.
         Forked,
@@ -73,7 +70,6 @@ impl RepairKind {
     }
 
     /// What a member has to do for such a repair.
-    #[doc(hidden)]
     pub fn task(self) -> &'static str {
         match self {
             RepairKind::Store => "repair its store",
@@ -96,7 +92,6 @@ impl RepairKind {
 
 records! {
     /// The repairs of all members.
-    #[non_exhaustive]
     Repairs {
         /// The members that responded.
         pub members: Vec<MemberRepairs>,
@@ -105,7 +100,6 @@ records! {
     }
 
     /// The repairs of one member.
-    #[non_exhaustive]
     MemberRepairs {
         /// Its ID.
         pub id: Id,
@@ -130,7 +124,6 @@ records! {
     }
 
     /// Data that a repair has displaced, and that may have writes which the cluster lacks.
-    #[non_exhaustive]
     KeptData {
         /// The absolute path of the directory or file on the member's host.
         pub path: String,
@@ -139,7 +132,6 @@ records! {
     }
 
     /// A member with a conflicting history.
-    #[non_exhaustive]
     Conflict {
         /// Its ID.
         pub member: Id,
@@ -150,7 +142,6 @@ records! {
     }
 
     /// One repair.
-    #[non_exhaustive]
     Repair {
         /// What it replaces.
         pub kind: RepairKind,
@@ -163,7 +154,6 @@ records! {
     }
 
     /// The scrubbing of one member.
-    #[non_exhaustive]
     Scrub {
         /// Whether a scrub is in progress.
         pub running: bool,
@@ -182,7 +172,6 @@ records! {
     }
 
     /// The result of a scrub of all members.
-    #[non_exhaustive]
     Scrubbed {
         /// The members that were scrubbed.
         pub members: Vec<MemberScrubbed>,
@@ -193,7 +182,6 @@ records! {
     }
 
     /// The result of one member's scrub.
-    #[non_exhaustive]
     MemberScrubbed {
         /// Its ID.
         pub id: Id,
@@ -208,7 +196,6 @@ records! {
     }
 
     /// A comparison of the members' keys by their hashes.
-    #[non_exhaustive]
     Comparison {
         /// The revision that was hashed.
         pub revision: i64,

@@ -2,7 +2,6 @@
 
 requests! {
     /// Lists services and their instances.
-    #[non_exhaustive]
     "services" Read: ServicesRequest -> Services {
         /// The only service to list.
         pub name: Option<String>,
@@ -13,7 +12,6 @@ requests! {
 
 records! {
     /// Services and their instances.
-    #[non_exhaustive]
     Services {
         /// The services, by name.
         pub services: Vec<Service>,
@@ -26,7 +24,6 @@ records! {
     }
 
     /// The number of a service's instances with each status.
-    #[non_exhaustive]
     Service {
         /// Its name.
         pub name: String,
@@ -39,7 +36,6 @@ records! {
     }
 
     /// An instance of a service.
-    #[non_exhaustive]
     Instance {
         /// The name of the service.
         pub service: String,
@@ -58,7 +54,6 @@ records! {
     }
 
     /// A check.
-    #[non_exhaustive]
     Check {
         /// Its ID.
         pub id: String,

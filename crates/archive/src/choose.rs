@@ -9,7 +9,6 @@ const OVERLAP: Millis = 60_000;
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Target {
     /// The last state that is saved.
     Latest,

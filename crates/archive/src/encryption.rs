@@ -21,7 +21,6 @@ pub trait Cipher: Sync {
     fn key(&self) -> &str;
 
     /// False if the operator has turned encryption off. The cipher then only decrypts earlier timelines.
-    #[doc(hidden)]
     fn encrypts(&self) -> bool {
         true
     }
@@ -41,7 +40,6 @@ pub trait Cipher: Sync {
 
 /// Why an object is not authentic. The text follows the object's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Rejection {
     /// It is in clear text.
     #[error("is not encrypted, so it cannot be authenticated")]

@@ -6,7 +6,6 @@ use crate::Rejection;
 
 /// See the module.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The store, the member or a local file failed.
     #[error(transparent)]

@@ -149,7 +149,6 @@ impl Plan {
     }
 
     /// The timeline for which [`fetch`](Plan::fetch) would refuse the plan, because it cannot be authenticated.
-    #[doc(hidden)]
     pub fn untrusted_timeline(&self, store: &impl Store) -> Option<u64> {
         self.unencrypted.filter(|_| !accepts_unencrypted(store))
     }

@@ -7,7 +7,6 @@ use crate::timeline::Timeline;
 
 /// Revisions that a cluster had and the archive cannot restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Gap {
     /// The last restorable revision before the gap.
     pub after: i64,

@@ -2,6 +2,8 @@
 //! from. This crate makes all decisions and does no I/O. It reaches the archive through [`Store`] and the
 //! cluster through [`Member`], so the server and the simulator run the same code.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! The archive follows Raft's rules. A writer appends only after proving that the archive is a prefix of its
 //! own log. Every piece of the log names the hash of its predecessor, so a reader can never combine pieces of
 //! different histories. A writer that cannot give the proof starts a new *timeline*, which records its parent

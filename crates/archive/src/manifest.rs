@@ -18,7 +18,6 @@ pub(crate) const HEAD: &str = "complete-until";
 /// Why a timeline was started instead of continuing its parent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, prost::Enumeration)]
 #[repr(i32)]
-#[non_exhaustive]
 pub enum Cause {
     /// The parent has entries that this cluster does not, as after a rollback or a clone of its disks.
     Diverged = 0,
@@ -43,7 +42,6 @@ impl Cause {
 
 /// The timeline from which another one descends.
 #[derive(Clone, PartialEq, Message)]
-#[non_exhaustive]
 pub struct Parent {
     /// Its id.
     #[prost(fixed64, tag = "1")]

@@ -120,13 +120,11 @@ pub trait Member {
     fn restored_from(&self) -> Option<Parent>;
 
     /// The name of another member that encrypts the backup when it leads, and the ID of its key.
-    #[doc(hidden)]
     fn encrypting_peer(&self) -> Option<(String, String)> {
         None
     }
 
     /// Who has recorded that the backup is encrypted: the cluster, as of [`applied`](Member::applied), or a member.
-    #[doc(hidden)]
     fn encryption_record_holder(&self) -> Option<String> {
         None
     }

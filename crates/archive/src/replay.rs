@@ -14,7 +14,6 @@ const MAX_OMITTED: u64 = 1 << 20;
 
 /// What a restore has proven about its result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Proof {
     /// The restored revision.
     pub revision: i64,

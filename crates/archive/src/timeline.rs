@@ -11,7 +11,6 @@ use crate::{Error, Millis, Store, encryption};
 
 /// Revisions and times that can all be restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Span {
     /// The first revision.
     pub first_revision: i64,
@@ -57,7 +56,6 @@ pub async fn timelines(store: &impl Store) -> Result<Vec<Timeline>, Error> {
 ///
 /// # Errors
 /// As [`timelines`].
-#[doc(hidden)]
 pub async fn readable_timelines(store: &impl Store) -> Result<(Vec<Timeline>, Vec<Error>), Error> {
     let readable = read_timelines(store, Scope::Readable).await?;
     let mut locked = Vec::new();

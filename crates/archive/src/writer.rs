@@ -33,7 +33,6 @@ const PRUNE_INTERVAL: Millis = 3_600_000;
 
 /// Sizes and times of an archive.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Limits {
     /// Every state of this period stays restorable.
     pub retention: Millis,

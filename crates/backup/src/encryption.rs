@@ -29,7 +29,6 @@ pub(crate) const MAX_HEADER_BYTES: u64 = 8 << 10;
 
 /// Why a key file cannot be used. The text never quotes the file's content.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum KeyFileError {
     /// The file cannot be read.
     #[error("cannot read {}: {source}", .path.display())]

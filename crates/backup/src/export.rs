@@ -22,7 +22,6 @@ const AHEAD: usize = 4;
 
 /// A part of a snapshot.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Part {
     /// Its content.
     pub bytes: Bytes,

@@ -1,5 +1,7 @@
 //! Backups, restores and imports. Snapshots are in etcd's format, so etcd's tools read ours and we read theirs.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | Modules | Job |
 //! | --- | --- |
 //! | [`archive`] | Continuous backups and point-in-time recovery |
@@ -34,7 +36,6 @@ mod recover_from;
 mod replay;
 mod tree_check;
 pub mod witness;
-#[doc(hidden)]
 pub mod wrapping;
 pub mod zookeeper;
 
@@ -42,7 +43,6 @@ pub use export::{Part, export, export_until};
 pub use import::{Bump, Restored, Snapshot, SnapshotError, Summary};
 pub use live::{Granted, LiveCopy};
 pub use recover::recover_and_bump;
-#[doc(hidden)]
 pub use recover_from::member_policy;
 
 /// The etcd cluster and storage version that snapshots record and that clients are told.

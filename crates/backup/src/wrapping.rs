@@ -11,7 +11,6 @@ use crate::encryption::{MAX_HEADER_BYTES, STANZA};
 
 /// What encloses a snapshot. The text follows the file's name, and gives the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Wrapping {
     /// Quorate's encryption.
     #[error("is encrypted: give its key with --backup-key-file")]

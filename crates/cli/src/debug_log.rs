@@ -167,7 +167,6 @@ fn describe_checkpoints(command: &CheckpointCommand) -> String {
     match command {
         CheckpointCommand::Save { leases, .. } => format!("lease checkpoints: save {}", leases.len()),
         CheckpointCommand::Reset { ids } => format!("lease checkpoints: reset {}", ids.len()),
-        _ => "lease checkpoints".to_owned(),
     }
 }
 

@@ -1,6 +1,8 @@
 //! A client of the etcd v3 API, shared by the `quorate` command line, the load generator and the migration
 //! engine. It tries a cluster's endpoints in order, and never retries a write that may have been executed.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | item | purpose |
 //! | --- | --- |
 //! | [`Cluster`] | requests with time limits, endpoint failover and token renewal |

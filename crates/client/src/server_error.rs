@@ -7,7 +7,6 @@ macro_rules! server_errors {
     ($($name:ident = $text:literal,)*) => {
         /// An error that etcd's protocol identifies by its text.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum ServerError {
             $(#[doc = concat!("`etcdserver: ", $text, "`")] $name,)*
         }

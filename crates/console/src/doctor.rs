@@ -159,7 +159,6 @@ impl Console {
     ///
     /// # Errors
     /// If the caller is not `root`, or this member lacks the state to decide that.
-    #[doc(hidden)]
     pub async fn examine(self, caller: Caller) -> Result<Examination, Failure> {
         let ctx = Context {
             console: self,

@@ -1,6 +1,8 @@
 //! The admin API and the web console, as a front end of a [`Replica`]. `quorate-admin` has the API's types, and
 //! `docs/reference/admin-api.md` describes it. The replica decides what a caller may see.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | Modules | Job |
 //! | --- | --- |
 //! | `calls`, `audit`, `error` | Runs a call by its name, with progress reports and its line in the audit log |
@@ -21,7 +23,6 @@ mod calls;
 mod cluster;
 pub mod decode;
 mod doctor;
-#[doc(hidden)]
 pub mod endpoints;
 mod environment;
 mod error;
@@ -45,7 +46,6 @@ use std::sync::Arc;
 
 use quorate_member::{Caller, Replica, Reporter, Root};
 
-#[doc(hidden)]
 pub use doctor::{Advice, Examination, Step};
 pub use environment::{Counts, Environment, OpenFiles};
 use error::Error;

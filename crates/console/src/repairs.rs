@@ -38,9 +38,10 @@ impl Question for RepairsQuestion {
 
 pub(crate) async fn repairs(ctx: &Context, _: RepairsRequest) -> Result<Repairs, Error> {
     let answers = ctx.console.ask_all(&ctx.root().await?, RepairsQuestion {}).await;
-    let mut repairs = Repairs::default();
-    repairs.missing = answers.missing();
-    repairs.members = answers.answers.into_iter().map(|(_, report)| report).collect();
+    let mut repairs = Repairs {
+        missing: answers.missing(),
+        members: answers.answers.into_iter().map(|(_, report)| report).collect(),
+    };
     repairs.members.sort_by(|a, b| a.name.cmp(&b.name));
     for repair in repairs.members.iter_mut().flat_map(|it| &mut it.repairs) {
         repair.cause = first_sentence(&repair.cause).to_owned();

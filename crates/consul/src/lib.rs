@@ -1,6 +1,8 @@
 //! Consul's KV, locks and service discovery, as a front end of a [`Replica`]. `docs/operations/consul.md` lists what is
 //! served. Status codes and the beginnings of error texts are Consul's, since clients act on them.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | Modules | Job |
 //! | --- | --- |
 //! | `routes` | Finds the handler of a request, and refuses what is out of scope |

@@ -1,6 +1,8 @@
 //! The etcd v3 API as a front end of a [`Replica`]: the gRPC services and the JSON gateway. A handler decodes a
 //! request, calls the replica and encodes the result. The replica decides what is allowed.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | Modules | Job |
 //! | --- | --- |
 //! | `grpc` | The services, and the fast path for the four common unary calls |
@@ -36,7 +38,6 @@ use crate::grpc::{Api, Shared};
 use crate::handles::Handles;
 
 pub use caller::Peer;
-#[doc(hidden)]
 pub use gateway::ChunkJoiner;
 pub use grpc::{GrpcResponse, Repeatable, is_grpc};
 pub use quorate_backup::CLUSTER_VERSION;

@@ -160,7 +160,6 @@ impl Command {
     /// feature level 7.
     ///
     /// It is a history marker with a reserved ID, so that earlier releases can still restore an archive that has one.
-    #[doc(hidden)]
     pub fn encryption_marker(is_encrypted: bool) -> Command {
         Command::history_marker(if is_encrypted { ENCRYPTED } else { UNENCRYPTED })
     }

@@ -1,6 +1,8 @@
 //! The etcd v3 key-value state machine. It is deterministic, gets the time from its caller, and does I/O only
 //! through [`quorate_base::Disk`].
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | | |
 //! | --- | --- |
 //! | [`types`], [`command`], [`error`] | requests and responses, commands in the log, errors; [`codec`] has the bytes of commands |

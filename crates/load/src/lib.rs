@@ -1,6 +1,8 @@
 //! A load generator for any server of the etcd v3 API. `quorate bench` and `quorate check` are its command line.
 //! Describe a [`Load`] and a [`Pace`], and call [`measure`]. This file has the phases of a run.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | what | where |
 //! | --- | --- |
 //! | the threads, and the clients on them | `worker`, `client` |

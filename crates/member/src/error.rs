@@ -12,7 +12,6 @@ pub use kinds::{LoginError, MembershipError, MemoryError, UnpageableRange};
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The store refused the request: it is invalid, not permitted, or an alarm is active.
     #[error(transparent)]
@@ -80,7 +79,6 @@ pub enum Error {
 
 /// The category of an [`Error`]. The numbers are the canonical status codes that gRPC uses too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Code {
     /// No other category applies.
     Unknown = 2,
@@ -148,7 +146,7 @@ impl Code {
 }
 
 impl Error {
-    #[doc(hidden)]
+    /// The request was not executed, because this member knows no leader.
     pub const NO_LEADER: Error = Error::NotExecuted(Reason::NoLeader);
 
     /// The category of this error.
@@ -178,8 +176,7 @@ impl Error {
     }
 
     /// The store answered a command with the response of another kind of command, which would be a bug.
-    #[doc(hidden)]
-    pub fn mismatched_response() -> Error {
+    pub(crate) fn mismatched_response() -> Error {
         Error::Internal("etcdserver: the state machine answered another kind of request".into())
     }
 }

@@ -42,7 +42,6 @@ use waiters::Waiters;
 use workers::Workers;
 
 #[derive(Clone)]
-#[doc(hidden)]
 pub struct Gate {
     store: Store,
     pub member: Arc<MemberState>,

@@ -79,7 +79,6 @@ impl Handles {
 }
 
 /// For the diagnostics; see [`internals`](crate::internals).
-#[doc(hidden)]
 impl Handles {
     /// The keyspaces' gate. Unlike the cluster's, it refuses the data of a disputed store.
     pub(crate) fn gate(&self) -> &Gate {

@@ -16,9 +16,8 @@ pub trait Archiver: Debug + Send + Sync {
     /// The store has applied an entry or installed a snapshot.
     fn applied(&self, index: Index, revision: i64);
 
-    /// Reports the last [encryption marker](quorate_kv::Command::encryption_marker), before the entry or snapshot that has it counts
-    /// as applied.
-    #[doc(hidden)]
+    /// Reports the last [encryption marker](quorate_kv::Command::encryption_marker), before the entry or snapshot
+    /// that has it counts as applied.
     fn marked(&self, _is_encrypted: bool) {}
 
     /// The entries that the log must keep because they are not archived yet.
@@ -30,7 +29,6 @@ pub trait Archiver: Debug + Send + Sync {
 
     /// The ID of the key that encrypts the archive, for members that ask with
     /// [`Unchecked::archive_key_at`](crate::Unchecked::archive_key_at). Empty if there is none.
-    #[doc(hidden)]
     fn key_id(&self) -> String {
         String::new()
     }

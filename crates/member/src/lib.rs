@@ -2,6 +2,8 @@
 //! for each front end, whose methods take a [`Caller`] and apply admission, authorization, validation and the quota
 //! themselves. Nothing here knows gRPC or HTTP.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! ```no_run
 //! use quorate_kv::PutRequest;
 //! use quorate_member::{Caller, Options, Replica};
@@ -41,7 +43,6 @@ mod clock;
 mod cluster;
 mod diagnostics;
 mod error;
-#[doc(hidden)]
 pub mod files;
 mod gate;
 mod handles;
@@ -70,8 +71,7 @@ pub use cluster::Cluster;
 pub use cluster::maintenance::SnapshotView;
 pub use cluster::members::MemberInfo;
 pub use cluster::operator::{Identity, Question, Unanswered};
-pub use cluster::peer_log::{PeerEntry, PeerLog};
-pub use cluster::scrub::ScrubError;
+pub use cluster::peer_log::PeerLog;
 pub use cluster::unchecked::Unchecked;
 pub use cluster::users::AuthStatus;
 pub use diagnostics::{Diagnostics, MemberStatus, Reporter, StatusReader, Vitals, activity, history, revert};
@@ -101,7 +101,6 @@ pub use policy::{ConsistencyChecks, RepairOptions, Retention};
 pub use records::activity::MAX_ROWS;
 pub use records::common::{Common, Reply};
 pub use records::events;
-pub use records::journal::cause::{MASS_DELETE, author, deletion_by};
 pub use records::lease_owners::LeaseOwner;
 pub use replica::Replica;
 pub use start::Running;

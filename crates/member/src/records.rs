@@ -12,7 +12,6 @@ pub(crate) mod writes;
 use std::sync::Arc;
 
 #[derive(Clone, Default)]
-#[doc(hidden)]
 pub struct Records {
     pub activity: Arc<activity::Activity>,
     pub events: Arc<events::EventLog>,

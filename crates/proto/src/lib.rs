@@ -2,6 +2,8 @@
 //! `.proto` files, which have the public API's names and numbers. `json` maps the messages to the gateway's
 //! JSON. `quorate-server` and `quorate-kv` decide what the calls do.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! Without the feature `services`, which is on by default, there are only the messages.
 
 #[cfg(feature = "services")]

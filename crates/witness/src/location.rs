@@ -9,7 +9,6 @@ const MAX_LENGTH: usize = 1024;
 
 /// Where a witness's record is.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Location {
     /// `s3://BUCKET/PATH`
     Object {
@@ -29,7 +28,6 @@ pub enum Location {
 
 /// Why a text is not the URL of a witness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
-#[non_exhaustive]
 pub enum LocationError {
     /// It has another form.
     #[error("the URL of a witness is s3://BUCKET/PATH or http[s]://HOST:PORT/KEY")]

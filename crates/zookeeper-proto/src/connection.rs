@@ -35,7 +35,6 @@ pub struct Entropy {
 
 /// Why the server closes a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum CloseReason {
     #[error("the client closed its session")]

@@ -2,6 +2,8 @@
 //! it frames, the time and the effects of applied entries, and carries out its [`Job`]s. The server and the
 //! simulator both drive it.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! It guarantees what ZooKeeper's clients rely on:
 //!
 //! - **A session's requests execute and are answered in order.** A connection has one job at a time. Consecutive
@@ -39,7 +41,6 @@ pub use identities::{Credentials, Required};
 pub use liveness::TICK_MS;
 pub use read::{LongRead, ReadSummary, Reads};
 pub use sasl::SaslError;
-#[doc(hidden)]
 pub use sessions::{Audit, Ending, Summary};
 pub use sessions::{
     Config, ConnectionInfo, Job, MIN_TIMEOUT_MS, Outcome, Progress, Renewal, Sessions, Statistics,
@@ -47,7 +48,6 @@ pub use sessions::{
 pub use wire::{MAX_FRAME_BYTES, opcode};
 
 /// Decodes a frame as a handshake and as a request, and discards the results. For fuzzing.
-#[doc(hidden)]
 pub fn decode_for_fuzzing(frame: &bytes::Bytes) -> bool {
     wire::Handshake::decode(frame.clone()).is_ok() | wire::Request::decode(frame.clone()).is_ok()
 }

@@ -55,7 +55,6 @@ pub struct LongRead {
 
 /// What monitoring learns about a read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReadSummary<'a> {
     /// Its first path.
     pub path: &'a [u8],
@@ -133,7 +132,6 @@ impl Reads {
     }
 
     /// The number of paths in requests whose work no limit bounds.
-    #[doc(hidden)]
     pub fn unlimited_paths(&self) -> usize {
         let paths = self.requests.iter().map(|(_, read)| match read {
             Read::Multi(reads) => reads.len(),
@@ -153,7 +151,6 @@ impl Reads {
     }
 
     /// Undoes an execution that [is long](Reads::is_long), so that it can be repeated later with a higher limit.
-    #[doc(hidden)]
     pub fn rewind(&mut self) {
         let long = self.long.take().expect("the first read has exceeded the limit");
         assert!(self.output.is_empty(), "a long read is the first of its job");

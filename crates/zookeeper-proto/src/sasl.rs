@@ -13,7 +13,6 @@ const MAX_RESPONSE_BYTES: usize = 4096;
 
 /// Why SASL authentication failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SaslError {
     /// No users are configured.
     #[error("no SASL users are configured; see --zookeeper-jaas-file")]

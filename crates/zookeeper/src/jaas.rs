@@ -22,7 +22,6 @@ const PASSWORD_MODULES: [&str; 2] = ["DigestLoginModule", "PlainLoginModule"];
 
 /// Why a JAAS file is refused. Lines count from 1.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum JaasError {
     /// The line is not valid UTF-8.
     #[error("line {0}: the text is not valid UTF-8")]

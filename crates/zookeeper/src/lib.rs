@@ -1,6 +1,8 @@
 //! The front end for ZooKeeper clients. The protocol's logic is in `quorate-zookeeper-proto` and the rules of the
 //! tree are in `quorate-kv`; this crate connects them to sockets, the clock and a [`Replica`].
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! | Module | Job |
 //! | --- | --- |
 //! | `shared` | The member's sessions behind one lock, and their link to the state machine |

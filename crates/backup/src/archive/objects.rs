@@ -147,13 +147,11 @@ impl Place {
     }
 
     /// Whether encryption was [turned off](Place::unencrypted).
-    #[doc(hidden)]
     pub fn is_encryption_off(&self) -> bool {
         self.is_encryption_off
     }
 
     /// The IDs of all its keys, in order.
-    #[doc(hidden)]
     pub fn key_ids(&self) -> Vec<&str> {
         self.keys.iter().flat_map(Keys::ids).collect()
     }
@@ -310,7 +308,6 @@ impl Archive {
     }
 
     /// Never tries the spelling that earlier releases gave the path of an archive. For a folder with other objects.
-    #[doc(hidden)]
     #[must_use]
     pub fn with_exact_path(self) -> Archive {
         Archive {

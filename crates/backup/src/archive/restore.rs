@@ -158,7 +158,6 @@ pub struct Recovery {
     /// The revision of the snapshot from which the entries are replayed.
     pub first_revision: i64,
     /// An unencrypted timeline, from which the observer could otherwise have seen earlier revisions.
-    #[doc(hidden)]
     pub left_out: Option<u64>,
     outcome: mpsc::Receiver<Result<Proof, Error>>,
 }

@@ -19,7 +19,6 @@ const LOSS_LASTS: Duration = Duration::from_secs(600);
 
 /// How the backup of a running member is doing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Health {
     /// When this member began to write the archive. `None` if it does not write it.
     pub writing_since: Option<Millis>,
@@ -202,7 +201,6 @@ pub async fn timelines(archive: &Archive) -> Result<Vec<Timeline>, ArchiveError>
 ///
 /// # Errors
 /// If the archive cannot be read.
-#[doc(hidden)]
 pub async fn readable_timelines(
     archive: &Archive,
 ) -> Result<(Vec<Timeline>, Vec<ArchiveError>), ArchiveError> {

@@ -7,7 +7,6 @@ use thiserror::Error;
 
 /// Why a data directory of ZooKeeper cannot be imported.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 #[allow(missing_docs)]
 pub enum SourceError {
     #[error("cannot read {}: {source}", path.display())]
@@ -106,7 +105,6 @@ impl SourceError {
 
 /// What is wrong at some offset of a file.
 #[derive(Debug, Error)]
-#[non_exhaustive]
 #[allow(missing_docs)]
 pub enum Defect {
     #[error("the data ends prematurely")]
@@ -151,7 +149,6 @@ impl From<io::Error> for Defect {
 
 /// Something that was left out of an import, or that may not work after it.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(missing_docs)]
 pub enum Warning {
     #[error("{}: ignored, because ZooKeeper gives no file such a name", .0.display())]

@@ -15,7 +15,6 @@ use super::node::{CONTAINER, TTL};
 
 /// What a snapshot contains.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Exported {
     /// The nodes written.
     pub nodes: u64,

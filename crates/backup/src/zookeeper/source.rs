@@ -24,7 +24,6 @@ const BUILT_IN: [&str; 3] = ["/", "/zookeeper", QUOTA];
 
 /// What a data directory of ZooKeeper contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// The snapshot that is used. ZooKeeper 3.4 runs without one at first.
     pub snapshot: Option<PathBuf>,

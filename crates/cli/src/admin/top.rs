@@ -316,12 +316,17 @@ mod tests {
             member: hostile,
             ..SlowRequest::default()
         };
-        let mut top = Activity::default();
-        top.total = row.clone();
-        (top.prefixes, top.clients, top.users) =
-            (vec![row.clone(); 10], vec![row.clone(); 10], vec![row; 10]);
-        (top.errors, top.watching_clients) = (vec![error; 10], vec![watching; 10]);
-        (top.watchers, top.slow_requests) = (vec![watcher; 10], vec![slow; 10]);
+        let top = Activity {
+            total: row.clone(),
+            prefixes: vec![row.clone(); 10],
+            clients: vec![row.clone(); 10],
+            users: vec![row; 10],
+            errors: vec![error; 10],
+            watching_clients: vec![watching; 10],
+            watchers: vec![watcher; 10],
+            slow_requests: vec![slow; 10],
+            ..Activity::default()
+        };
         let text = report(&top, 79, 23).replace("\x1b[1m", "").replace("\x1b[0m", "");
         assert_eq!(text.lines().count(), 23, "{text}");
         let columns = |line: &str| line.chars().count() + line.matches('名').count();

@@ -30,7 +30,6 @@ pub fn describe(entry: &Bytes) -> Result<String, DecodeError> {
             let nodes = counted(paths.len(), "container or TTL node", "containers or TTL nodes");
             return Ok(format!("ZooKeeper: delete {nodes} if unused"));
         }
-        _ => return Ok("ZooKeeper: command of an unknown kind".to_owned()),
     };
     Ok(format!("ZooKeeper session {session:#x}: {what}"))
 }

@@ -75,8 +75,11 @@ pub(super) mod tests {
     use crate::cluster::health::tests::silence;
 
     pub fn conflict(scene: &mut Scene, kind: ConflictKind) {
-        let mut conflict = Conflict::default();
-        (conflict.member, conflict.name, conflict.kind) = (Id(3), "n3".into(), kind);
+        let conflict = Conflict {
+            member: Id(3),
+            name: "n3".into(),
+            kind,
+        };
         report(scene).conflicts.push(conflict);
     }
 

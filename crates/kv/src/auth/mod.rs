@@ -100,7 +100,6 @@ impl Auth {
     }
 
     /// Whether the cluster's backup must not be written in clear text. A restored cluster does not inherit this.
-    #[doc(hidden)]
     pub fn is_backup_encrypted(&self) -> bool {
         self.is_backup_encrypted
     }

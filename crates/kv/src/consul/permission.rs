@@ -68,7 +68,6 @@ impl State<'_> {
     }
 
     /// Whether the user may renew a session whichever keys it holds.
-    #[doc(hidden)]
     pub fn always_owns_session(&self, id: SessionId) -> Result<bool, Error> {
         let is_user = |name: &[u8]| self.who.is_some_and(|who| who.user.as_bytes() == name);
         Ok(self.auth.check_root(self.who).is_ok()

@@ -168,7 +168,6 @@ impl State<'_> {
     }
 
     /// The delays from the key `from` on, until they take about `max_bytes`.
-    #[doc(hidden)]
     pub fn delays_from(&self, from: &[u8], max_bytes: usize) -> Result<Vec<(Bytes, Delay)>, ListError> {
         let (mut delays, mut bytes) = (Vec::new(), 0);
         let bounds = (

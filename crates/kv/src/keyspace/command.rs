@@ -16,7 +16,6 @@ const RESTORE: u8 = 4;
 
 /// One log entry. Only members propose the first three.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Command {
     /// Gives each keyspace its own [horizon](super::Horizons), unless it has one. The other commands need that.
     Separate,

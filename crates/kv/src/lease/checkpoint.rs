@@ -24,7 +24,6 @@ pub const CHECKPOINT_LEVEL: u32 = 5;
 
 /// The time that one lease has left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Checkpoint {
     /// The lease.
     pub id: i64,
@@ -39,7 +38,6 @@ pub struct Checkpoint {
 /// A log entry that changes checkpoints. It changes no key, and no alarm refuses it. Its response is a void
 /// [`Response::LeaseRevoke`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CheckpointCommand {
     /// Stores checkpoints.
     Save {

@@ -49,7 +49,6 @@ const MAX_SAMPLE_BYTES: usize = 2048;
 
 /// Keys that one revision has deleted: a single one, or many from `first` to `last`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeletedKeys<'a> {
     /// The lowest key.
     pub first: &'a [u8],

@@ -20,7 +20,6 @@ use crate::rules::unreadable::Unreadable;
 
 /// What [`Kv::apply_entry`] returns. The store, its events and the error of a refused command do not depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Returning {
     /// The response without any keys, and without the counts of ranges.
     NoKeys,
@@ -32,7 +31,6 @@ pub enum Returning {
 
 /// The result of [`Kv::apply_entry`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct EntryOutput {
     /// The response, or why the command was refused. [`Error::Storage`] is neither: this member's store has
     /// [failed](StateMachine::failure).
@@ -43,7 +41,6 @@ pub struct EntryOutput {
 
 /// What a command has to report beyond [`Applied`]. ZooKeeper's commands have [effects](Kv::zookeeper_effects) instead.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Detail {
     /// The complete response to one of etcd's commands, if that in [`Applied`] is incomplete.
     Streamed(Box<StreamedResponse>),

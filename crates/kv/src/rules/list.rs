@@ -26,7 +26,6 @@ const FIRST_BATCH: usize = 256;
 
 /// Why a list was not read to its end.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ListError {
     /// The request is invalid, or the store cannot be read.
     #[error(transparent)]

@@ -8,7 +8,6 @@ use crate::rules::kv::Kv;
 
 impl Kv {
     /// What the node must do to bound the memory tables.
-    #[doc(hidden)]
     pub fn overflow_level(&self) -> Overflow {
         let (options, active) = (self.store.options(), self.store.active());
         // Unlike the backlog, the cache keeps growing with the memory limit.

@@ -85,7 +85,6 @@ impl Kv {
     }
 
     /// An empty store that writes no files.
-    #[doc(hidden)]
     pub fn in_memory() -> io::Result<Kv> {
         Kv::of(Store::placeholder()?)
     }
@@ -97,7 +96,6 @@ impl Kv {
 
     /// Whether the store has been the source or the result of a copy by pages since the last call. Both have the same index,
     /// so without a third member only a scrub can tell that it is wrong.
-    #[doc(hidden)]
     pub fn take_scrub_request(&self) -> bool {
         self.store.want_scrub(false)
     }

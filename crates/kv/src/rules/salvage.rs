@@ -34,7 +34,6 @@ pub const REPLACEMENT_TTL: i64 = 60;
 
 /// What a salvage cannot keep of a store.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoreLoss {
     /// Some changes are unreadable, so the new store is compacted at its latest revision.
     pub history: bool,

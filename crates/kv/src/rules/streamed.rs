@@ -118,7 +118,6 @@ impl StreamedResponse {
     }
 
     /// The keys of a lease, as those of a range. All their other fields are empty.
-    #[doc(hidden)]
     pub fn lease_keys(view: ReadView, lease: i64) -> StreamedResponse {
         StreamedResponse {
             steps: [

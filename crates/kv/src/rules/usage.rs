@@ -16,7 +16,6 @@ use crate::store::row::Changes;
 
 /// The size of some keys. A version has the bytes of its key and value, and a deletion those of its key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyUsage {
     /// The keys that exist.
     pub keys: u64,
@@ -55,7 +54,6 @@ impl UsageCursor {
 impl ReadView {
     /// About how many bytes the deletions of the compacted revision take. Clients may still watch them, so only a
     /// compaction at a later revision removes them. This reads all changes of that revision.
-    #[doc(hidden)]
     pub fn retained_tombstone_bytes(&self) -> Result<u64, Error> {
         let (revision, horizons, mut bytes) = (self.meta.compacted, self.horizons(), 0);
         let bounds = (

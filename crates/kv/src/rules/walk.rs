@@ -18,7 +18,6 @@ pub(crate) fn cost(bytes: usize) -> usize {
 
 /// An existing key, without its value.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct KeyInfo<'a> {
     /// The key.
     pub key: &'a [u8],

@@ -93,7 +93,7 @@ impl Events {
         }
     }
 
-    #[doc(hidden)]
+    /// The events of a response that carries one slice of their encoding.
     pub fn of_slice(slice: Slice) -> Events {
         let slice = Some(Box::new(slice));
         Events {
@@ -106,14 +106,12 @@ impl Events {
     }
 
     /// Only a hub with a [pool](super::Hub::with_pool) returns spans.
-    #[doc(hidden)]
     #[inline]
     pub fn span(&self) -> Option<&Arc<Span>> {
         self.first.as_ref()?.span.as_ref()
     }
 
     /// Only a cursor with a [format](super::Format) returns slices.
-    #[doc(hidden)]
     #[inline]
     pub fn slice(&self) -> Option<&Slice> {
         self.first.as_ref()?.slice.as_deref()

@@ -33,7 +33,6 @@ pub use events::Events;
 pub use hub::{Backlog, Hub};
 pub use meter::{Charge, Meter};
 pub(crate) use outline::Outline;
-#[doc(hidden)]
 pub use {
     batch::HistoryPart,
     cursor::{Cursor, Format, Slice, Span},
@@ -41,7 +40,6 @@ pub use {
 };
 
 /// The bytes of events that a stream's queue may have in memory, whatever other streams hold.
-#[doc(hidden)]
 pub const MIN_WINDOW: usize = 16 << 10;
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -43,7 +43,6 @@ impl Kv {
     ///
     /// # Panics
     /// If it was called before.
-    #[doc(hidden)]
     pub fn stream_zookeeper_changes(
         &self,
         take: impl Fn(&[Effect]) + Send + Sync + 'static,
@@ -59,7 +58,6 @@ impl Kv {
     }
 
     /// The paths of the nodes whose deletion by the last entry was [streamed](Kv::stream_zookeeper_changes).
-    #[doc(hidden)]
     pub fn streamed_deletions(&self) -> Option<DeletedKeys<'_>> {
         let (entry, paths) = &self.change_sink.taken;
         DeletedKeys::of(paths).filter(|_| *entry == self.meta.applied.index)

@@ -7,7 +7,6 @@ use super::{AclEntry, ErrorCode, Id, Mode};
 
 /// One log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Command {
     /// Creates a session, or moves one to a new connection. Either restarts its timeout.
     Attach(Attach),

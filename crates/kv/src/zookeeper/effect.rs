@@ -89,7 +89,6 @@ pub struct Failure {
 /// ZooKeeper's error codes, as far as this server returns them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[expect(missing_docs, reason = "the names are ZooKeeper's")]
-#[non_exhaustive]
 pub enum ErrorCode {
     RuntimeInconsistency = -2,
     MarshallingError = -5,

@@ -38,7 +38,6 @@ pub fn built_in_nodes() -> [(&'static [u8], Node); 4] {
 
 /// Why something cannot be imported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum ImportError {
     /// Two sessions have the same ID or the same lease.
     #[error("session {0:#x} collides with another session")]

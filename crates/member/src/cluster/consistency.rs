@@ -301,9 +301,11 @@ impl Cluster {
         });
         let failed = |error| Error::Internal(format!("etcdserver: the comparison failed: {error}"));
         let audit = checked.await.map_err(failed)??;
-        let mut comparison = Comparison::default();
-        comparison.revision = revision;
-        comparison.compared = audit.digests.keys().map(|id| self.member_name(*id)).collect();
+        let mut comparison = Comparison {
+            revision,
+            compared: audit.digests.keys().map(|id| self.member_name(*id)).collect(),
+            ..Comparison::default()
+        };
         comparison.compared.sort();
         comparison.different = match audit.verdict {
             Verdict::Consistent => Vec::new(),

@@ -20,7 +20,6 @@ const DEFRAGMENTATIONS: u32 = 10;
 const PAUSE: Duration = Duration::from_millis(200);
 
 /// Everything that a snapshot contains.
-#[non_exhaustive]
 pub struct SnapshotView {
     /// The store.
     pub view: ReadView,

@@ -30,7 +30,6 @@ const REFRESH: Duration = Duration::from_secs(30);
 
 /// A member as clients see it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberInfo {
     /// Its ID.
     pub id: NodeId,

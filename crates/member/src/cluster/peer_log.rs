@@ -14,7 +14,6 @@ const RESPONSE_BYTES: usize = 256 << 10;
 
 /// An entry from another member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PeerEntry {
     /// Its term and index.
     pub at: LogId,

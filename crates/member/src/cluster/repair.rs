@@ -51,7 +51,7 @@ pub(crate) struct Repairs {
 
 impl Cluster {
     /// Whether the store has a corrupt block that was not repaired.
-    pub fn keeps_corrupt_block(&self) -> bool {
+    pub(crate) fn keeps_corrupt_block(&self) -> bool {
         self.member.store_status.was_damaged() || self.repairs().history.read(|saved| saved.damage.is_some())
     }
 

@@ -42,7 +42,6 @@ const RETRY: Duration = Duration::from_millis(200);
 
 /// Why a scrub was not completed.
 #[derive(Clone, Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ScrubError {
     /// The member is joining, being repaired or stopping.
     #[error(transparent)]
@@ -258,9 +257,12 @@ impl<'a> Pass<'a> {
             self.scrub_log().await?;
         }
         let unrepaired = self.scrub_store(resume_at.unwrap_or_default()).await?;
-        let mut result = MemberScrubbed::default();
-        (result.id, result.name) = (Id(cluster.id().0), cluster.name().to_owned());
-        result.damage = self.damage;
+        let mut result = MemberScrubbed {
+            id: Id(cluster.id().0),
+            name: cluster.name().to_owned(),
+            damage: self.damage,
+            ..MemberScrubbed::default()
+        };
         let known = history.update(|saved| {
             result.bytes = saved.scrub_bytes;
             (saved.scrub_position, saved.scrub_completed) = (None, Some(now_millis()));

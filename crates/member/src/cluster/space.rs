@@ -220,13 +220,12 @@ fn percent(of: u64, percent: u64) -> u64 {
 
 impl Cluster {
     /// The part of the store's size that does not count toward the quota. It is measured only near the quota.
-    #[doc(hidden)]
     pub fn quota_exempt_bytes(&self) -> u64 {
         self.gate.disks.quota_exempt_bytes.load(Relaxed)
     }
 
     /// The size up to which a store of this size may grow: its quota, or all that its disk has room for.
-    pub async fn largest_size(&self, size: u64) -> Option<u64> {
+    pub(crate) async fn largest_size(&self, size: u64) -> Option<u64> {
         if self.options.quota.is_some() {
             return self.options.quota;
         }

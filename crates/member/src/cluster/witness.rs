@@ -24,7 +24,6 @@ impl Cluster {
     }
 
     /// Whether this member has found that a recovery has retired the record at this location.
-    #[doc(hidden)]
     pub fn is_witness_retired(&self, _root: &Root, location: &str) -> bool {
         self.node().is_witness_retired(location)
     }

@@ -64,14 +64,12 @@ impl Diagnostics {
     }
 
     /// The clients that hold the most memory on this member.
-    #[doc(hidden)]
     pub fn client_memory(&self, _root: &Root, limit: usize) -> Vec<ClientMemory> {
-        let rows = self.gate.budget.clients().into_iter().map(|usage| {
-            let mut row = ClientMemory::default();
-            row.client = usage.address.map(|address| address.to_string());
-            row.member = self.name().to_owned();
-            (row.bytes, row.connections) = ((usage.overhead + usage.data) as u64, usage.connections as u64);
-            row
+        let rows = self.gate.budget.clients().into_iter().map(|usage| ClientMemory {
+            client: usage.address.map(|address| address.to_string()),
+            member: self.name().to_owned(),
+            bytes: (usage.overhead + usage.data) as u64,
+            connections: usage.connections as u64,
         });
         rows.take_while(|row| row.bytes >= MIN_REPORTED_BYTES)
             .take(limit)

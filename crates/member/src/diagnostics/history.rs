@@ -15,7 +15,7 @@ use pager::Pager;
 
 use crate::{Caller, Code, Error, Root};
 
-pub use crate::{MASS_DELETE, author, deletion_by};
+pub use crate::records::journal::cause::{author, deletion_by};
 pub use page::Page;
 
 const DEFAULT_LIMIT: u32 = 50;

@@ -29,7 +29,6 @@ const DISK_SAMPLES: usize = 60;
 
 /// How a member's disk and state machine have been doing.
 #[derive(Clone, Copy, Debug, PartialEq)]
-#[non_exhaustive]
 pub struct Vitals {
     /// The 99th percentile of the log syncs in the last five minutes, rounded up to a power of two.
     pub sync_p99_ms: Option<f64>,
@@ -175,7 +174,6 @@ pub(crate) async fn run(diagnostics: Arc<Diagnostics>) {
 
 /// The state of one member.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct MemberStatus {
     /// The state of its Raft node.
     pub node: quorate::Status,

@@ -54,9 +54,11 @@ fn summarize(mut listing: Listing, max: usize) -> (Services, Listing) {
             Status::Critical => service.critical += 1,
         }
     }
-    let mut services = Services::default();
-    (services.services, services.truncated) =
-        (by_name.into_values().collect(), listing.instances.len() > max);
+    let services = Services {
+        services: by_name.into_values().collect(),
+        truncated: listing.instances.len() > max,
+        ..Services::default()
+    };
     let Listing { nodes, instances, .. } = &mut listing;
     instances.sort_by_cached_key(|record| {
         nodes

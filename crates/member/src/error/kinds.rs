@@ -5,7 +5,6 @@ use crate::MemoryLimit;
 
 /// Why the memory limit does not allow a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MemoryError {
     /// The request can never be decoded. It was not executed.
     #[error("etcdserver: the request needs more memory than --memory-limit={0} allows")]
@@ -25,7 +24,6 @@ pub enum MemoryError {
 
 /// Why a password or token could not be processed. A wrong password is `quorate_kv::AuthError::Failed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LoginError {
     /// The password is longer than bcrypt allows.
     #[error("bcrypt: password length exceeds 72 bytes")]
@@ -43,7 +41,6 @@ pub enum LoginError {
 
 /// Why a membership change was refused. The texts are etcd's where it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MembershipError {
     /// There are no peer URLs, or one is malformed.
     #[error("etcdserver: given member URLs are invalid")]
@@ -102,7 +99,6 @@ impl MembershipError {
 
 /// Why a range cannot be read page by page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum UnpageableRange {
     /// It is not in ascending key order.
     #[error("RangeStream does not support custom sort orders")]

@@ -24,14 +24,11 @@ use super::auth::Authentication;
 use crate::error::MemoryError;
 use crate::{Caller, Code, Error, LoginError};
 
-#[doc(hidden)]
 pub use details::Details;
 pub use queue::{AuditLog, AuditStatus};
 
 /// How a request has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub enum Protocol {
     /// gRPC or the JSON gateway.
     Etcd,
@@ -47,7 +44,6 @@ pub enum Protocol {
 
 /// A kind of request.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct Operation {
     protocol: Protocol,
     name: &'static str,
@@ -87,8 +83,6 @@ impl Protocol {
 
 /// How a request has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub enum Outcome {
     /// It was executed.
     Ok,
@@ -149,7 +143,6 @@ pub(crate) struct Auditor {
 /// The line of a request in progress. It is empty if there is no audit log.
 #[derive(Default)]
 #[must_use = "a dropped record reports an unknown outcome"]
-#[doc(hidden)]
 pub struct Record(Option<Box<Pending>>);
 
 struct Pending {
@@ -298,7 +291,7 @@ impl Record {
     }
 
     /// Like [`around`](Record::around). `describe` adds details of a successful result.
-    pub fn around_with<T>(
+    pub(crate) fn around_with<T>(
         mut self,
         request: impl Future<Output = Result<T, Error>>,
         describe: impl FnOnce(&mut Details, &T),

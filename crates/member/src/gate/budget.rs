@@ -25,7 +25,6 @@ use quorate_kv::watch::{HubOptions, Meter};
 pub use crate::error::MemoryError;
 use crate::limits::{self, Limits};
 pub use crate::memory_limit::{LimitTooSmall, MemoryLimit};
-#[doc(hidden)]
 pub use accounts::{Claim, ClientUsage};
 pub use link::{Holds, Link, Transfer};
 pub use message::{Payload, Received, Upload};
@@ -249,12 +248,11 @@ impl Budget {
     }
 
     /// Like [`charge_response`](Budget::charge_response), unless the bytes are too few to count.
-    pub fn charge_if_large(&self, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn charge_if_large(&self, bytes: usize) -> Option<Reservation> {
         (bytes > UNACCOUNTED_BYTES).then(|| self.charge_response(bytes))
     }
 
     /// Accounts for the tables that a view keeps alive. Views that share a table share its reservation.
-    #[doc(hidden)]
     pub fn pin(&self, view: &ReadView) -> PinnedTables {
         self.pins.pin(view.pinned_memory())
     }
@@ -280,8 +278,7 @@ impl Budget {
     }
 
     /// Whether any request waits for memory.
-    #[doc(hidden)]
-    pub fn has_waiters(&self) -> bool {
+    pub(crate) fn has_waiters(&self) -> bool {
         let pools = [&self.requests, &self.views, &self.responses];
         pools.iter().any(|pool| pool.waiting() > 0)
     }
@@ -326,7 +323,7 @@ impl Budget {
         self.stalls.fetch_add(1, Relaxed);
     }
 
-    #[doc(hidden)]
+    /// Adds the budget's metrics to a page.
     pub fn render(&self, page: &mut MetricsText) {
         page.gauge(
             "quorate_memory_limit_bytes",

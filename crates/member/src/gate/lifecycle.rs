@@ -16,7 +16,6 @@ use super::Gate;
 
 /// How far a member is from its start to serving clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Lifecycle {
     /// It has never caught up with the cluster. It reports its own health and serves nothing else.
     Joining,

@@ -9,7 +9,6 @@ use crate::{Caller, Error};
 /// Proof that the gate has admitted a caller. Until then a member may not even know whether authentication is on, so
 /// every authorization needs one.
 #[derive(Clone, Copy)]
-#[doc(hidden)]
 pub struct Permit<'a> {
     pub(super) gate: &'a Gate,
     pub caller: &'a Caller,
@@ -17,7 +16,6 @@ pub struct Permit<'a> {
 
 /// Where a read finds its rows.
 #[derive(Clone, Copy)]
-#[doc(hidden)]
 pub enum Rows {
     InMemory,
     /// Some rows may be on the disk. Such a read waits for its turn on the node's thread. On a client's

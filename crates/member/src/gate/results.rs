@@ -15,7 +15,6 @@ use super::permit::Permit;
 use crate::Error;
 
 /// A [`Detail`] that waits for its request.
-#[doc(hidden)]
 pub enum Kept {
     /// A large response. `None` if there was no memory for its view.
     Written(Option<Written>),
@@ -25,7 +24,6 @@ pub enum Kept {
 
 /// The complete response to a write.
 #[derive(Clone, Debug)]
-#[doc(hidden)]
 pub struct Written {
     pub(crate) response: StreamedResponse,
     /// Accounts for its view.

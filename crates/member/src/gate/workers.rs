@@ -16,7 +16,6 @@ const KEEP_ALIVE: Duration = Duration::from_millis(500);
 
 /// Each kind of work has a queue of its own, so that it waits only for its like.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub enum Work {
     /// Encoding or decoding a message.
     Convert,
@@ -31,7 +30,6 @@ pub enum Work {
 }
 
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Workers {
     /// Only its blocking threads are used. `None` while this is dropped.
     runtime: Option<Runtime>,

@@ -32,7 +32,6 @@ pub trait TreeObserver: Send + Sync {
     /// Whether clients are connected. Their reads are local, so this member should not lag then.
     fn has_clients(&self) -> bool;
     /// Whether the deletion of this node may notify a client. If not, its effect may have an ACL that allows nothing.
-    #[doc(hidden)]
     fn is_watched(&self, _path: &Bytes) -> bool {
         true
     }
@@ -141,7 +140,6 @@ impl ZooKeeper {
     }
 
     /// Like [`read_tree`](ZooKeeper::read_tree), for a read that may take milliseconds. Such reads take turns.
-    #[doc(hidden)]
     pub async fn read_tree_in_turn<R: Send + 'static>(
         &self,
         client: Option<IpAddr>,

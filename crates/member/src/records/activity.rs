@@ -54,7 +54,6 @@ pub struct Activity {
 
 /// Who sent a request, as far as that is known.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[doc(hidden)]
 pub struct Client {
     address: Option<IpAddr>,
     user: Option<String>,
@@ -82,7 +81,6 @@ fn cut(text: &str, max_bytes: usize) -> String {
     text[..end.unwrap_or(0)].to_owned()
 }
 
-#[doc(hidden)]
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -87,7 +87,6 @@ impl Common {
     }
 
     /// Completes when a request that the change at this revision has woken may continue. Such requests take turns.
-    #[doc(hidden)]
     pub async fn wait_turn(&self, revision: i64) {
         self.gate.wait_turn(revision).await;
     }
@@ -98,7 +97,6 @@ impl Common {
     }
 
     /// Opens the audit record of a request. The request methods of etcd's and Consul's handles do this themselves.
-    #[doc(hidden)]
     pub fn audit(
         &self,
         operation: Operation,
@@ -109,7 +107,6 @@ impl Common {
     }
 
     /// The audit log, if there is one.
-    #[doc(hidden)]
     pub fn audit_log(&self) -> Option<&AuditLog> {
         self.options.audit_log.as_deref()
     }
@@ -187,7 +184,6 @@ impl Common {
     }
 
     /// Whether this member has applied an alarm that is still raised.
-    #[doc(hidden)]
     pub fn has_alarm(&self) -> bool {
         self.member.store_status.corrupt_alarm() || self.member.store_status.no_space_alarm()
     }

@@ -44,7 +44,6 @@ impl NodeConfig {
 }
 
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct MemberState {
     pub config: NodeConfig,
     /// The node's status, which can be read without a copy.

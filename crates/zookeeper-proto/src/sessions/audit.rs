@@ -16,22 +16,24 @@ const MAX_ACL_ENTRIES: usize = 256;
 
 /// Which requests are summarized.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Audit {
+    /// None.
     #[default]
     Off,
     /// Sessions, logins, writes, and any request that is denied.
     Changes,
+    /// Reads as well.
     All,
 }
 
 /// How a request has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Ending {
     /// With the zxid that it has read or written.
     Done(Option<i64>),
+    /// The client lacks the permission.
     Denied(ErrorCode),
+    /// With any other error.
     Failed(ErrorCode),
     /// A handshake was refused.
     Refused(&'static str),
@@ -41,15 +43,16 @@ pub enum Ending {
 
 /// A request, without its data or secrets.
 #[derive(Debug)]
-#[doc(hidden)]
 pub struct Summary {
     /// ZooKeeper's name for it.
     pub operation: &'static str,
+    /// Whether it changes nothing.
     pub is_read: bool,
     /// Each path, with what the request does there.
     pub paths: Vec<(&'static str, Bytes)>,
     /// The entries that `setACL` sets, as `scheme:id:permissions` without the hashes of passwords.
     pub acl: Vec<String>,
+    /// How it has ended.
     pub ending: Ending,
     identities: Identities,
 }
@@ -74,7 +77,6 @@ impl Ending {
 
 impl Sessions {
     /// The summaries since the last call.
-    #[doc(hidden)]
     pub fn take_summaries(&mut self, id: ConnectionId) -> Vec<Summary> {
         let connection = self.connections.get_mut(&id);
         connection.map_or_else(Vec::new, |connection| std::mem::take(&mut connection.summaries))

@@ -56,7 +56,6 @@ pub struct Config {
     /// Whether output may also use the part of `max_watch_bytes` that is free.
     pub output_borrows_watch_memory: bool,
     /// Which requests the driver takes summaries of.
-    #[doc(hidden)]
     pub audit: Audit,
 }
 

@@ -49,7 +49,6 @@ impl Selection {
 
 impl Sessions {
     /// Whether the deletion of this node would trigger a watch.
-    #[doc(hidden)]
     pub fn is_watched(&self, path: &Bytes) -> bool {
         self.watches.covers(path)
     }

@@ -6,7 +6,6 @@ use crate::wire::Body;
 
 /// Counters since the member started, and the current state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Statistics {
     /// Frames received.
     pub received: u64,
@@ -44,7 +43,6 @@ pub struct Statistics {
 
 /// One connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ConnectionInfo {
     /// Its session; 0 before the handshake.
     pub session: i64,

@@ -21,7 +21,6 @@ pub struct Proposal {
 /// Further fields of a [`Proposal`] that registers or deregisters. They follow it in the entry, and need at least
 /// [`HOSTS_LEVEL`](super::HOSTS_LEVEL).
 #[derive(Clone, Copy, PartialEq, Message)]
-#[non_exhaustive]
 pub struct Extension {
     /// Whether the maintenance of a node covers the host of that name.
     #[prost(bool, tag = "5")]
@@ -30,11 +29,9 @@ pub struct Extension {
     #[prost(bool, tag = "6")]
     pub may_move: bool,
     /// Whether the rules of `HOST_CHECKS_LEVEL` apply.
-    #[doc(hidden)]
     #[prost(bool, tag = "7")]
     pub knows_host_checks: bool,
     /// Whether the origin is known not to be a load balancer, so that its checks may cover instances at all addresses.
-    #[doc(hidden)]
     #[prost(bool, tag = "8")]
     pub is_single_host: bool,
 }
@@ -132,7 +129,6 @@ pub struct Update {
 
 /// Why a command changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Rejection {
     /// A check names an instance that is not on this node.
     #[error("failed inserting check: Missing service registration on node {0:?}")]

@@ -33,7 +33,6 @@ pub const FEATURE_LEVEL: u32 = 5;
 /// The level from which all members know the rules for hosts, the removal of unreachable instances, and gRPC checks.
 pub const HOSTS_LEVEL: u32 = 6;
 /// The level from which a host's checks cover its instances, and a deregistration can make an ID unique again.
-#[doc(hidden)]
 pub const HOST_CHECKS_LEVEL: u32 = 7;
 /// The longest output of a check. Its proposer truncates a longer one.
 pub const MAX_OUTPUT_BYTES: usize = 1024;

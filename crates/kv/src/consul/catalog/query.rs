@@ -21,7 +21,6 @@ const RECORD_ROWS: usize = 4;
 
 /// What to read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Query {
     /// The names and tags of all services.
     Tags,
@@ -41,7 +40,6 @@ pub enum Query {
 
 /// The result of a [`Query`]: what the user may read of it.
 #[derive(Clone, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct Listing {
     /// It rises whenever the result changes, never falls, and is never 0.
     pub index: i64,

@@ -13,7 +13,6 @@ use crate::zookeeper::{Acl, Node, path, rows};
 
 /// What a revision has done to a key or node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Edit {
     /// The revision.
     pub revision: i64,

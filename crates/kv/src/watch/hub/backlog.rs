@@ -8,7 +8,6 @@ use crate::watch::StreamId;
 
 /// The events that the hub still owes a watcher.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Backlog {
     /// Identifies the watcher in this hub. Later watchers have higher numbers.
     pub number: u64,

@@ -60,7 +60,6 @@ pub(super) struct Offer {
 impl Hub {
     /// Limits the events in memory: new ones to half as much again as `bytes`, and those from history to `bytes`.
     /// Other events are queued as spans, which the caller must read before it takes a stream's next response.
-    #[doc(hidden)]
     pub fn with_pool(self, bytes: usize) -> Hub {
         Hub {
             pool: Some(bytes),
@@ -69,7 +68,6 @@ impl Hub {
     }
 
     /// The most bytes of events that a watcher gets in memory at once. It allows for two versions of the largest value.
-    #[doc(hidden)]
     pub fn max_delivery(&self) -> usize {
         let bytes = self
             .options
@@ -187,7 +185,6 @@ impl Hub {
     }
 
     /// Like [`history`](Hub::history), for a hub with a [pool](Hub::with_pool).
-    #[doc(hidden)]
     pub fn catch_up(&mut self, part: &HistoryPart) {
         self.observe(&part.horizons);
         let id = (part.history.from, part.epoch.horizons);
@@ -199,7 +196,6 @@ impl Hub {
 
     /// The span that was last taken from a stream is compacted from `revision` on. Its watcher falls back to that
     /// revision, and loses the queued responses that would claim more.
-    #[doc(hidden)]
     pub fn rewind(&mut self, id: StreamId, revision: i64) {
         let Some(stream) = self.streams.get_mut(&id) else {
             return;

@@ -31,7 +31,6 @@ impl Cluster {
     }
 
     /// Whether this member's store has differed in a comparison, and none has confirmed it since.
-    #[doc(hidden)]
     pub fn is_disputed(&self, _root: &Root) -> bool {
         self.node().watch_repair().borrow().history.is_disputed
     }

@@ -126,9 +126,12 @@ impl History {
         {
             saved.repairs.remove(oldest);
         }
-        let mut repair = Repair::default();
-        (repair.kind, repair.started) = (kind, now);
-        repair.cause = cause.chars().take(MAX_CAUSE_CHARS).collect();
+        let repair = Repair {
+            kind,
+            started: now,
+            cause: cause.chars().take(MAX_CAUSE_CHARS).collect(),
+            ..Repair::default()
+        };
         saved.repairs.push(repair);
         *saved.totals.entry(kind).or_default() += 1;
         if kind != RepairKind::Log {

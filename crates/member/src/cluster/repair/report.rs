@@ -20,11 +20,13 @@ impl Cluster {
         let history = self.node().repair_status().history;
         report.history_id = history.id.map(Id);
         for (id, relation) in history.conflicts {
-            let mut conflict = Conflict::default();
-            (conflict.member, conflict.name) = (Id(id.0), self.member_name(id));
-            conflict.kind = match relation {
-                Relation::Forked => ConflictKind::Forked,
-                _ => ConflictKind::Unrelated,
+            let conflict = Conflict {
+                member: Id(id.0),
+                name: self.member_name(id),
+                kind: match relation {
+                    Relation::Forked => ConflictKind::Forked,
+                    _ => ConflictKind::Unrelated,
+                },
             };
             report.conflicts.push(conflict);
         }
@@ -116,7 +118,7 @@ impl Cluster {
     }
 
     /// Adds the series of damage, repairs and scrubs.
-    pub fn render_repairs(&self, page: &mut MetricsText) {
+    pub(crate) fn render_repairs(&self, page: &mut MetricsText) {
         let history = &self.repairs().history;
         let label = |kind: RepairKind| format!("kind=\"{}\"", kind.as_str());
         let about = "Repairs that this member has begun, including those before a restart.";

@@ -102,9 +102,12 @@ impl Page {
     /// Adds the new ACL of such a change, if it has one.
     pub(super) fn add_acl(&mut self, key: &[u8], edit: &Edit) {
         let Some(acl) = &edit.acl else { return };
-        let mut change = AclChange::default();
-        (change.revision, change.key) = (edit.revision, Bytes::copy_from_slice(key).into());
-        (change.acl, change.with_data) = (acl_text(acl), edit.is_of_value);
+        let change = AclChange {
+            revision: edit.revision,
+            key: Bytes::copy_from_slice(key).into(),
+            acl: acl_text(acl),
+            with_data: edit.is_of_value,
+        };
         self.change(edit.revision, |last| {
             last.acls.extend((last.acls.len() < MAX_LISTED).then_some(change))
         });
@@ -191,7 +194,7 @@ impl Page {
     }
 
     /// The changes, newest first, and the revision before which the next page begins.
-    pub fn into_changes(self) -> (Vec<Change>, Option<i64>) {
+    pub(crate) fn into_changes(self) -> (Vec<Change>, Option<i64>) {
         let oldest = self.revisions.front().map(|oldest| oldest.number);
         let groups = self
             .revisions

@@ -65,7 +65,7 @@ impl Pager {
         (self.last - self.unread + in_window.unwrap_or(0)).unsigned_abs()
     }
 
-    pub fn into_page(self) -> Page {
+    pub(crate) fn into_page(self) -> Page {
         self.page
     }
 

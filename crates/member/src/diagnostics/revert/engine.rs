@@ -93,7 +93,7 @@ impl<W> Plan<W> {
     }
 
     /// Whether the next difference will be in the sample.
-    pub fn has_room_in_sample(&self) -> bool {
+    pub(crate) fn has_room_in_sample(&self) -> bool {
         has_room(self.preview.sample.iter().map(|difference| &difference.key))
     }
 

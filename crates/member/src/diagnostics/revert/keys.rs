@@ -13,7 +13,7 @@ use super::engine::{self, Plan, Rules, skip};
 use super::{Backend, Pair, Refusal};
 use write::{Write, check_request};
 
-use crate::MASS_DELETE;
+use crate::records::journal::cause::MASS_DELETE;
 
 /// An error shows this much of a key.
 const MAX_SHOWN_BYTES: usize = 200;

@@ -169,9 +169,11 @@ mod tests {
     use super::*;
 
     fn live(bytes: u64) -> KeyUsage {
-        let mut usage = KeyUsage::default();
-        (usage.keys, usage.live_bytes) = (1, bytes);
-        usage
+        KeyUsage {
+            keys: 1,
+            live_bytes: bytes,
+            ..KeyUsage::default()
+        }
     }
 
     #[test]

@@ -44,8 +44,6 @@ struct State {
 
 /// The health of a member's audit log.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
-#[doc(hidden)]
 pub struct AuditStatus {
     /// The lines that were dropped since the process started.
     pub dropped: u64,
@@ -136,7 +134,6 @@ impl AuditLog {
     }
 
     /// The current health.
-    #[doc(hidden)]
     pub fn status(&self) -> AuditStatus {
         let (state, now) = (self.state(), now_millis());
         AuditStatus {

@@ -34,7 +34,6 @@ type Account = [AtomicUsize; 3];
 
 /// An amount on a client's account, until this is dropped. The default belongs to no client.
 #[derive(Debug, Default)]
-#[doc(hidden)]
 pub struct Claim {
     account: Option<Arc<Account>>,
     counter: Counter,
@@ -43,10 +42,10 @@ pub struct Claim {
 
 /// The memory of the clients at one address.
 #[derive(Clone, Copy, Debug)]
-#[doc(hidden)]
 pub struct ClientUsage {
     /// `None` for Unix sockets.
     pub address: Option<IpAddr>,
+    /// The number of its connections.
     pub connections: usize,
     /// The estimated bytes of its connections and open calls.
     pub overhead: usize,
@@ -72,6 +71,7 @@ impl Claim {
         claim
     }
 
+    /// Changes the amount that is counted for the client.
     pub fn set(&mut self, amount: usize) {
         let before = std::mem::replace(&mut self.amount, amount);
         if let Some(account) = &self.account {
@@ -86,7 +86,6 @@ impl Drop for Claim {
     }
 }
 
-#[doc(hidden)]
 impl Budget {
     /// An empty claim for data that the client at this address holds.
     pub fn claim(&self, address: Option<IpAddr>) -> Claim {

@@ -110,13 +110,11 @@ impl Link {
     }
 
     /// Counts the estimated memory of a protocol's buffers, or of a call, for this client.
-    #[doc(hidden)]
     pub fn overhead(&self, bytes: usize) -> Claim {
         self.connection.claim.sibling(Counter::Overhead, bytes)
     }
 
     /// Counts a reservation for this client.
-    #[doc(hidden)]
     pub fn attribute(&self, reservation: Reservation) -> Reservation {
         reservation.owned_by(self.connection.claim.sibling(Counter::Data, 0))
     }

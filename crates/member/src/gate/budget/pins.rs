@@ -53,7 +53,7 @@ impl Pins {
     }
 
     /// The bytes that the pool does not count.
-    pub fn in_reserve(&self) -> usize {
+    pub(crate) fn in_reserve(&self) -> usize {
         let state = self.lock();
         state.bytes - state.charge.bytes()
     }

@@ -110,7 +110,7 @@ impl Pool {
 
     /// Whether a quick request may be [charged](Pool::charge) without queueing. It may overdraw the pool by an
     /// eighth, which no queued request can take from it.
-    pub fn admits_quick(&self, bytes: usize) -> bool {
+    pub(crate) fn admits_quick(&self, bytes: usize) -> bool {
         self.used() + bytes <= self.capacity + self.capacity / 8
     }
 
@@ -171,7 +171,7 @@ impl Pool {
     }
 
     /// Reserves memory if it is free and nobody in this lane waits.
-    pub fn try_reserve(self: &Arc<Self>, lane: Lane, bytes: usize) -> Option<Reservation> {
+    pub(crate) fn try_reserve(self: &Arc<Self>, lane: Lane, bytes: usize) -> Option<Reservation> {
         let is_first = self.queues[lane as usize].is_empty();
         is_first.then(|| self.take_free(lane, &(bytes..=bytes)))?
     }
@@ -217,7 +217,7 @@ impl Pool {
     }
 
     /// Reserves as many of `bytes` as are free in the large lane. Gives up after `max_wait` in the side queue.
-    pub async fn reserve_whole(
+    pub(crate) async fn reserve_whole(
         self: &Arc<Self>,
         bytes: RangeInclusive<usize>,
         max_wait: Duration,

@@ -35,7 +35,6 @@ impl Consul {
     }
 
     /// The same for `HOST_CHECKS_LEVEL`.
-    #[doc(hidden)]
     pub fn knows_host_checks(&self) -> bool {
         self.cluster.has_level(HOST_CHECKS_LEVEL)
     }
@@ -118,8 +117,11 @@ impl Consul {
         caller: &Caller,
         command: Command,
     ) -> Result<Result<(), Rejection>, Error> {
-        let mut wanted = Extension::default();
-        (wanted.may_move, wanted.is_single_host) = (true, true);
+        let wanted = Extension {
+            may_move: true,
+            is_single_host: true,
+            ..Extension::default()
+        };
         self.change(caller, command, wanted).await
     }
 
@@ -164,8 +166,10 @@ impl Consul {
                 may_move = !checks::passes(self, probe).await;
             }
         }
-        let mut wanted = Extension::default();
-        wanted.may_move = may_move;
+        let wanted = Extension {
+            may_move,
+            ..Extension::default()
+        };
         self.change(caller, Command::Register(register.into()), wanted)
             .await
     }
@@ -213,8 +217,10 @@ impl Consul {
                 message,
             });
         }
-        let mut extension = Extension::default();
-        extension.knows_host_checks = self.knows_host_checks();
+        let mut extension = Extension {
+            knows_host_checks: self.knows_host_checks(),
+            ..Extension::default()
+        };
         match &mut command {
             Command::Register(register) => {
                 extension.knows_hosts = self.knows_hosts();

@@ -130,7 +130,6 @@ impl Etcd {
 
     /// Like [`lease_time_to_live`](Etcd::lease_time_to_live), but many keys are left to a download. That fails with
     /// `LeaseNotFound` if the lease ends before it begins.
-    #[doc(hidden)]
     pub async fn start_time_to_live(
         &self,
         caller: &Caller,

@@ -41,7 +41,6 @@ pub trait WatchSink: Send + 'static {
     fn cancel_reason(&self, error: AuthError) -> &'static str;
 
     /// With a format, the sink gets large responses in encoded slices. Otherwise they are built in memory.
-    #[doc(hidden)]
     fn format(&self) -> Option<&'static Format> {
         None
     }

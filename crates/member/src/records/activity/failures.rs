@@ -54,10 +54,12 @@ pub(crate) fn error_row(row: Traffic) -> ClientError {
     let name = String::from_utf8_lossy(&row.load.name);
     let mut parts = name.splitn(3, '\0');
     let mut next = || parts.next().filter(|part| !part.is_empty()).map(str::to_owned);
-    let mut error = ClientError::default();
-    (error.error, error.client, error.user) = (next().unwrap_or_default(), next(), next());
-    error.failures = row.failures;
-    error
+    ClientError {
+        error: next().unwrap_or_default(),
+        client: next(),
+        user: next(),
+        failures: row.failures,
+    }
 }
 
 /// Sums the rates of equal errors of each client, and keeps the `limit` highest.

@@ -30,7 +30,6 @@ const SHARDS: usize = 16;
 
 /// The kinds are sampled separately, so that a flood of one does not hide the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[doc(hidden)]
 pub enum Kind {
     Read,
     Write,

@@ -18,7 +18,6 @@ const SCANNED_PER_REQUEST: f64 = 50.0;
 
 /// An amount of requests.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[doc(hidden)]
 pub struct Tally {
     pub reads: f64,
     pub writes: f64,
@@ -42,17 +41,17 @@ impl Tally {
     }
 
     pub fn over(self, seconds: f64, name: &[u8]) -> Traffic {
-        let mut row = Traffic::default();
-        row.load = Load {
-            name: name.to_vec().into(),
-            reads: self.reads / seconds,
-            writes: self.writes / seconds,
-            read_bytes: self.read_bytes / seconds,
-            written_bytes: self.written_bytes / seconds,
-        };
-        row.failures = self.failures / seconds;
-        row.scanned_keys = self.scanned_keys / seconds;
-        row
+        Traffic {
+            load: Load {
+                name: name.to_vec().into(),
+                reads: self.reads / seconds,
+                writes: self.writes / seconds,
+                read_bytes: self.read_bytes / seconds,
+                written_bytes: self.written_bytes / seconds,
+            },
+            failures: self.failures / seconds,
+            scanned_keys: self.scanned_keys / seconds,
+        }
     }
 
     fn score(&self) -> f64 {

@@ -112,7 +112,7 @@ impl Records {
 
     /// A member has no name until it first starts, so events call it `member ID`. Inserts the name, and returns
     /// whether anything has changed.
-    pub fn name_member(&mut self, id: u64, name: &str) -> bool {
+    pub(crate) fn name_member(&mut self, id: u64, name: &str) -> bool {
         let (unnamed, mut changed) = (format!("member {id:x}"), false);
         for Record { event, .. } in &mut self.0 {
             let Some((before, after)) = event.message.split_once(&unnamed) else {

@@ -45,9 +45,12 @@ pub(crate) fn cause_of(kv: &Kv, command: &Bytes) -> (Cause, i64) {
 /// Describes the deletes at `revision` of an encoded command that `kv` has applied, without their client.
 pub fn deletion_by(kv: &Kv, command: &Bytes, revision: i64) -> Deletion {
     let (cause, lease) = cause_of(kv, command);
-    let mut deletion = Deletion::default();
-    (deletion.revision, deletion.cause, deletion.lease) = (revision, cause, Id::of_lease(lease));
-    deletion
+    Deletion {
+        revision,
+        cause,
+        lease: Id::of_lease(lease),
+        ..Deletion::default()
+    }
 }
 
 /// A revision that deletes at least this many keys is logged as a mass delete.

@@ -50,10 +50,12 @@ impl Note {
 
     /// The part that any reader of the keys may see, which excludes the client.
     pub fn describe(self) -> Deletion {
-        let mut deletion = Deletion::default();
-        (deletion.revision, deletion.cause, deletion.lease) =
-            (self.revision, self.cause, Id::of_lease(self.lease));
-        deletion
+        Deletion {
+            revision: self.revision,
+            cause: self.cause,
+            lease: Id::of_lease(self.lease),
+            ..Deletion::default()
+        }
     }
 }
 

@@ -50,9 +50,12 @@ pub(super) fn compare(
         return;
     }
     for (name, current, restored) in major.into_iter().chain(minor) {
-        let mut attribute = Attribute::default();
-        (attribute.key, attribute.name) = (key.clone().into(), name.to_owned());
-        (attribute.current, attribute.restored) = (current, restored);
+        let attribute = Attribute {
+            key: key.clone().into(),
+            name: name.to_owned(),
+            current,
+            restored,
+        };
         all.listed.push(attribute);
     }
 }

@@ -20,7 +20,6 @@ const RECENT: Duration = Duration::from_secs(300);
 
 /// The state of the checks that a leader runs.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct CheckSummary {
     /// The checks of nodes and listed instances.
     pub checks: u64,
