@@ -1,6 +1,6 @@
 //! The history of keys, and reverting a prefix to an earlier state.
 
-use crate::{Blob, Call, Id, Kind, Millis, Missing};
+use crate::{Blob, Id, Millis, Missing};
 
 requests! {
     /// Lists the changes of a key or prefix that the caller may read, newest first.
@@ -66,46 +66,6 @@ requests! {
     }
 }
 
-/// The same call as [`HistoryRequest`], with the fields that its response has gained since version 0.1.2.
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-pub struct DetailedHistoryRequest(pub HistoryRequest);
-
-impl Call for DetailedHistoryRequest {
-    const NAME: &'static str = HistoryRequest::NAME;
-    const KIND: Kind = HistoryRequest::KIND;
-    type Response = DetailedHistory;
-}
-
-/// The same call as [`PreviewRequest`], with the fields that its response has gained since version 0.2.0.
-#[derive(Clone, Debug, Default, PartialEq, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-pub struct DetailedPreviewRequest(pub PreviewRequest);
-
-impl Call for DetailedPreviewRequest {
-    const NAME: &'static str = PreviewRequest::NAME;
-    const KIND: Kind = PreviewRequest::KIND;
-    type Response = DetailedPreview;
-}
-
-impl From<Preview> for DetailedPreview {
-    fn from(preview: Preview) -> DetailedPreview {
-        DetailedPreview {
-            preview,
-            attributes: None,
-        }
-    }
-}
-
-impl From<History> for DetailedHistory {
-    fn from(history: History) -> DetailedHistory {
-        DetailedHistory {
-            history,
-            ..DetailedHistory::default()
-        }
-    }
-}
-
 impl Cause {
     /// Whether a client has asked for it.
     pub fn has_client(self) -> bool {
@@ -124,7 +84,6 @@ impl Cause {
 
 choices! {
     /// Why a revision has deleted keys.
-    #[non_exhaustive]
     Cause {
         /// A client deleted them, directly or in a transaction.
         #[default]
@@ -171,14 +130,6 @@ records! {
         pub changes: Vec<Change>,
         /// The `before_revision` of the next page, if there may be one.
         pub next: Option<i64>,
-    }
-
-    /// A page of history, with who or what deleted its keys.
-    #[non_exhaustive]
-    DetailedHistory {
-        /// The page.
-        #[serde(flatten)]
-        pub history: History,
         /// What is known about its revisions with deletes, newest first.
         pub deletions: Vec<Deletion>,
         /// Members that did not respond, if the client of some delete is unknown.
@@ -188,7 +139,6 @@ records! {
     }
 
     /// A new ACL of a ZooKeeper node.
-    #[non_exhaustive]
     AclChange {
         /// The revision.
         pub revision: i64,
@@ -201,7 +151,6 @@ records! {
     }
 
     /// Who or what deleted the keys of one revision.
-    #[non_exhaustive]
     Deletion {
         /// The revision.
         pub revision: i64,
@@ -257,20 +206,11 @@ records! {
         pub atomic: bool,
         /// The first differences, in key order.
         pub sample: Vec<Difference>,
-    }
-
-    /// What a revert would do, including what is not in the values.
-    #[non_exhaustive]
-    DetailedPreview {
-        /// The keys and values.
-        #[serde(flatten)]
-        pub preview: Preview,
-        /// Absent for etcd's keys, and from members before version 0.3.0.
+        /// What changes besides the values. Absent for etcd's keys.
         pub attributes: Option<Attributes>,
     }
 
     /// What a revert changes about ZooKeeper's nodes or Consul's keys besides their values.
-    #[non_exhaustive]
     Attributes {
         /// The number of existing nodes or keys that get another ACL, mode or flags.
         pub updates: u64,
@@ -279,7 +219,6 @@ records! {
     }
 
     /// One such change.
-    #[non_exhaustive]
     Attribute {
         /// The key.
         pub key: Blob,
@@ -303,7 +242,7 @@ records! {
         pub restored: Option<Blob>,
         /// Whether a value was cut.
         pub truncated: bool,
-        /// Its lease afterwards. Only version 0.1.2 restores keys with a lease.
+        /// Its lease afterwards. Always absent, because a revert restores no key with a lease.
         pub lease: Option<Id>,
     }
 

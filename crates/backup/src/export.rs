@@ -22,7 +22,6 @@ const AHEAD: usize = 4;
 
 /// A part of a snapshot.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Part {
     /// Its content.
     pub bytes: Bytes,
@@ -91,7 +90,7 @@ pub fn export_until(
 }
 
 fn read_error(error: quorate_kv::Error) -> io::Error {
-    let kind = if error.is_closed() {
+    let kind = if error == quorate_kv::Error::Closed {
         io::ErrorKind::ConnectionAborted
     } else {
         io::ErrorKind::Other

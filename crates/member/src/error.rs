@@ -1,5 +1,5 @@
 //! Why a request failed. Front ends match on the variants. As in `quorate_kv::Error`, the text and the
-//! [`Code`] are etcd's: members send both to each other, and version 0.1.0 passes them on to its clients.
+//! [`Code`] are etcd's: members send both to each other, and pass them on to their clients.
 //!
 //! A write whose outcome is unknown must never get an error that means "not executed".
 
@@ -12,7 +12,6 @@ pub use kinds::{LoginError, MembershipError, MemoryError, UnpageableRange};
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Error {
     /// The store refused the request: it is invalid, not permitted, or an alarm is active.
     #[error(transparent)]
@@ -80,7 +79,6 @@ pub enum Error {
 
 /// The category of an [`Error`]. The numbers are the canonical status codes that gRPC uses too.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Code {
     /// No other category applies.
     Unknown = 2,
@@ -148,7 +146,7 @@ impl Code {
 }
 
 impl Error {
-    #[doc(hidden)]
+    /// The request was not executed, because this member knows no leader.
     pub const NO_LEADER: Error = Error::NotExecuted(Reason::NoLeader);
 
     /// The category of this error.
@@ -178,18 +176,16 @@ impl Error {
     }
 
     /// The store answered a command with the response of another kind of command, which would be a bug.
-    #[doc(hidden)]
-    pub fn mismatched_response() -> Error {
+    pub(crate) fn mismatched_response() -> Error {
         Error::Internal("etcdserver: the state machine answered another kind of request".into())
     }
 }
 
 impl From<quorate_kv::Error> for Error {
     fn from(error: quorate_kv::Error) -> Error {
-        if error.is_closed() {
-            Error::Stopped
-        } else {
-            Error::Store(error)
+        match error {
+            quorate_kv::Error::Closed => Error::Stopped,
+            error => Error::Store(error),
         }
     }
 }

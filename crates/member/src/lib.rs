@@ -2,6 +2,8 @@
 //! for each front end, whose methods take a [`Caller`] and apply admission, authorization, validation and the quota
 //! themselves. Nothing here knows gRPC or HTTP.
 //!
+//! This crate is internal to Quorate, and may change in any release.
+//!
 //! ```no_run
 //! use quorate_kv::PutRequest;
 //! use quorate_member::{Caller, Options, Replica};
@@ -39,13 +41,12 @@
 
 mod clock;
 mod cluster;
-mod common;
 mod diagnostics;
 mod error;
-#[doc(hidden)]
 pub mod files;
 mod gate;
 mod handles;
+mod hooks;
 pub mod ids;
 mod keyspaces;
 mod limits;
@@ -53,30 +54,26 @@ mod memory_limit;
 mod observers;
 mod options;
 mod peer_service;
+mod policy;
 mod records;
 pub mod recover;
 mod replica;
 mod start;
 mod store;
 pub mod supervise;
+pub mod units;
 mod urls;
 
 use handles::Handles;
 
 pub use clock::now_millis;
 pub use cluster::Cluster;
-pub use cluster::archiver::Archiver;
-pub use cluster::auto_compaction::Retention;
-pub use cluster::consistency::ConsistencyChecks;
 pub use cluster::maintenance::SnapshotView;
 pub use cluster::members::MemberInfo;
 pub use cluster::operator::{Identity, Question, Unanswered};
-pub use cluster::peer_log::{PeerEntry, PeerLog};
-pub use cluster::repair::RepairOptions;
-pub use cluster::scrub::ScrubError;
+pub use cluster::peer_log::PeerLog;
 pub use cluster::unchecked::Unchecked;
 pub use cluster::users::AuthStatus;
-pub use common::{Common, Reply};
 pub use diagnostics::{Diagnostics, MemberStatus, Reporter, StatusReader, Vitals, activity, history, revert};
 pub use error::{Code, Error, LoginError, MembershipError, UnpageableRange};
 pub use gate::audit;
@@ -87,8 +84,9 @@ pub use gate::budget;
 pub use gate::caller::{Caller, Credentials, Root};
 pub use gate::lifecycle::Lifecycle;
 pub use gate::views::{Latest, PinnedView};
+pub use hooks::{Archiver, Prober, Verdict};
 pub use keyspaces::consul::Consul;
-pub use keyspaces::consul::checks::{CheckSummary, Prober, Verdict};
+pub use keyspaces::consul::checks::CheckSummary;
 pub use keyspaces::consul::{Charged, QueryOptions};
 pub use keyspaces::etcd::Etcd;
 pub use keyspaces::etcd::keys::{Answer, Chunks, Download, Encoder, Page};
@@ -99,9 +97,10 @@ pub use keyspaces::zookeeper::ZooKeeper;
 pub use keyspaces::zookeeper::activity::TreeClient;
 pub use memory_limit::MemoryLimit;
 pub use options::Options;
+pub use policy::{ConsistencyChecks, RepairOptions, Retention};
 pub use records::activity::MAX_ROWS;
+pub use records::common::{Common, Reply};
 pub use records::events;
-pub use records::journal::cause::{MASS_DELETE, author, deletion_by};
 pub use records::lease_owners::LeaseOwner;
 pub use replica::Replica;
 pub use start::Running;

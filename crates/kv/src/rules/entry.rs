@@ -16,10 +16,10 @@ use crate::rules::kv::Kv;
 use crate::rules::list::Work;
 use crate::rules::output::Output;
 use crate::rules::streamed::StreamedResponse;
+use crate::rules::unreadable::Unreadable;
 
 /// What [`Kv::apply_entry`] returns. The store, its events and the error of a refused command do not depend on it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Returning {
     /// The response without any keys, and without the counts of ranges.
     NoKeys,
@@ -31,7 +31,6 @@ pub enum Returning {
 
 /// The result of [`Kv::apply_entry`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct EntryOutput {
     /// The response, or why the command was refused. [`Error::Storage`] is neither: this member's store has
     /// [failed](StateMachine::failure).
@@ -42,7 +41,6 @@ pub struct EntryOutput {
 
 /// What a command has to report beyond [`Applied`]. ZooKeeper's commands have [effects](Kv::zookeeper_effects) instead.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Detail {
     /// The complete response to one of etcd's commands, if that in [`Applied`] is incomplete.
     Streamed(Box<StreamedResponse>),
@@ -139,10 +137,13 @@ impl Kv {
             Kind::Catalog => self.apply_catalog(at, entry),
         };
         // Every failed read arrives here, whether it happened in a check or between two writes.
-        if let Err(Error::Storage(why)) = &result {
-            self.fail(why);
-        }
-        result
+        let why = match result {
+            Err(Error::Storage(why)) => why,
+            Err(Error::Closed) => Unreadable::Closed.to_string(),
+            result => return result,
+        };
+        self.fail(&why);
+        Err(Error::Storage(why))
     }
 
     /// The detail of the entry that was just applied to the store at revision `before`.

@@ -3,7 +3,6 @@
 //! outlier cannot be repaired, or no majority of independent copies exists, the CORRUPT alarm is raised.
 
 mod alarm;
-mod key_hash;
 mod leadership;
 mod restart;
 
@@ -25,19 +24,7 @@ use crate::error::Error;
 use crate::{Lifecycle, Root, now_millis};
 use alarm::{UNCLEAR, act_on, raise_for_all, remedy, resolve_undecided, retry_alarm};
 pub(crate) use alarm::{clear_alarm, raise};
-pub(crate) use key_hash::{KeyHashes, hash};
 pub(crate) use restart::confirmed_by_peer;
-
-/// When members compare their keys. Each comparison reads all of them.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ConsistencyChecks {
-    /// A member compares before it serves data.
-    pub at_start: bool,
-    /// The leader compares this often. If it is set, each member also compares after a restart, while it serves.
-    pub every: Option<Duration>,
-    /// The leader looks this often whether there was a compaction, and compares after it.
-    pub after_compactions: Option<Duration>,
-}
 
 /// How often the leader looks whether a periodic comparison is due.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
@@ -49,7 +36,6 @@ const MAX_UNDECIDED_PAUSE: Duration = Duration::from_secs(60);
 /// The work that comparisons have in progress.
 #[derive(Debug, Default)]
 pub(crate) struct Hashing {
-    keys: KeyHashes,
     /// Held during a comparison that a client has requested, since each one scans every member's store.
     requested: Arc<tokio::sync::Mutex<()>>,
     alarm_has_failed: tokio::sync::Notify,
@@ -71,7 +57,6 @@ fn describe(absence: Absence) -> &'static str {
     match absence {
         Absence::Damaged => "it is being repaired",
         Absence::Elsewhere => "it is busy or far behind",
-        Absence::Unsupported => "it runs a version before 0.2.0",
         _ => "it did not respond",
     }
 }
@@ -320,9 +305,11 @@ impl Cluster {
         });
         let failed = |error| Error::Internal(format!("etcdserver: the comparison failed: {error}"));
         let audit = checked.await.map_err(failed)??;
-        let mut comparison = Comparison::default();
-        comparison.revision = revision;
-        comparison.compared = audit.digests.keys().map(|id| self.member_name(*id)).collect();
+        let mut comparison = Comparison {
+            revision,
+            compared: audit.digests.keys().map(|id| self.member_name(*id)).collect(),
+            ..Comparison::default()
+        };
         comparison.compared.sort();
         comparison.different = match audit.verdict {
             Verdict::Consistent => Vec::new(),

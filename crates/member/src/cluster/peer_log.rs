@@ -14,7 +14,6 @@ const RESPONSE_BYTES: usize = 256 << 10;
 
 /// An entry from another member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PeerEntry {
     /// Its term and index.
     pub at: LogId,
@@ -29,7 +28,7 @@ pub enum PeerLog {
     Entries(Vec<PeerEntry>),
     /// The member's log starts at this later entry.
     StartsAt(Index),
-    /// The member did not answer, has not applied the entry yet, or runs a version before 0.2.0.
+    /// The member did not answer, or has not applied the entry yet.
     Unavailable,
 }
 

@@ -5,7 +5,6 @@ use crate::MemoryLimit;
 
 /// Why the memory limit does not allow a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MemoryError {
     /// The request can never be decoded. It was not executed.
     #[error("etcdserver: the request needs more memory than --memory-limit={0} allows")]
@@ -21,19 +20,10 @@ pub enum MemoryError {
         "etcdserver: the write was applied, but its response needs more memory than --memory-limit={0} allows"
     )]
     Applied(MemoryLimit),
-    /// Only version 0.2.0 refuses a delete for its size.
-    #[error(
-        "etcdserver: the delete needs more memory than --memory-limit={0} allows; delete fewer keys at a time"
-    )]
-    Delete(MemoryLimit),
-    /// Only version 0.2.0 refuses a put for the size of its lease.
-    #[error("etcdserver: the lease has more keys than --memory-limit={0} allows; use several leases")]
-    Lease(MemoryLimit),
 }
 
 /// Why a password or token could not be processed. A wrong password is `quorate_kv::AuthError::Failed`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LoginError {
     /// The password is longer than bcrypt allows.
     #[error("bcrypt: password length exceeds 72 bytes")]
@@ -51,7 +41,6 @@ pub enum LoginError {
 
 /// Why a membership change was refused. The texts are etcd's where it has one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum MembershipError {
     /// There are no peer URLs, or one is malformed.
     #[error("etcdserver: given member URLs are invalid")]
@@ -110,7 +99,6 @@ impl MembershipError {
 
 /// Why a range cannot be read page by page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum UnpageableRange {
     /// It is not in ascending key order.
     #[error("RangeStream does not support custom sort orders")]

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use quorate_admin::Millis;
-use quorate_admin::history::{AclChange, Change, Deletion, DetailedHistory, History};
+use quorate_admin::history::{AclChange, Change, Deletion, History};
 
 use quorate_kv::Edit;
 
@@ -102,9 +102,12 @@ impl Page {
     /// Adds the new ACL of such a change, if it has one.
     pub(super) fn add_acl(&mut self, key: &[u8], edit: &Edit) {
         let Some(acl) = &edit.acl else { return };
-        let mut change = AclChange::default();
-        (change.revision, change.key) = (edit.revision, Bytes::copy_from_slice(key).into());
-        (change.acl, change.with_data) = (acl_text(acl), edit.is_of_value);
+        let change = AclChange {
+            revision: edit.revision,
+            key: Bytes::copy_from_slice(key).into(),
+            acl: acl_text(acl),
+            with_data: edit.is_of_value,
+        };
         self.change(edit.revision, |last| {
             last.acls.extend((last.acls.len() < MAX_LISTED).then_some(change))
         });
@@ -175,24 +178,23 @@ impl Page {
     }
 
     /// Adds the changes and what is known about their deletes to a response.
-    pub fn complete(mut self, history: History) -> DetailedHistory {
-        let mut detailed = DetailedHistory::from(history);
-        detailed.acls = self
+    pub fn complete(mut self, mut history: History) -> History {
+        history.acls = self
             .revisions
             .iter_mut()
             .rev()
             .flat_map(|revision| revision.acls.drain(..))
             .collect();
         let newest_first = self.revisions.iter_mut().rev();
-        detailed.deletions = newest_first
+        history.deletions = newest_first
             .filter_map(|revision| revision.deletion.take())
             .collect();
-        (detailed.history.changes, detailed.history.next) = self.into_changes();
-        detailed
+        (history.changes, history.next) = self.into_changes();
+        history
     }
 
     /// The changes, newest first, and the revision before which the next page begins.
-    pub fn into_changes(self) -> (Vec<Change>, Option<i64>) {
+    pub(crate) fn into_changes(self) -> (Vec<Change>, Option<i64>) {
         let oldest = self.revisions.front().map(|oldest| oldest.number);
         let groups = self
             .revisions
