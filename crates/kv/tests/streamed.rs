@@ -224,6 +224,20 @@ fn a_few_large_values_are_no_quick_read() {
 }
 
 #[test]
+fn a_single_large_key_is_not_deferred() {
+    let (mut kv, value) = (open(), vec![0; (2 << 20) + 1]);
+    let mut replace = put("a", "1");
+    replace.prev_kv = true;
+    kv.apply(LogId::new(1, 1), &Command::Put(put("a", value.clone())).encode())
+        .unwrap();
+    let (output, deferred) = apply_bounded(&mut kv, LogId::new(1, 2), &Command::Put(replace).encode());
+    let Response::Put(replaced) = output.unwrap().response else {
+        panic!("another kind of response");
+    };
+    assert!(deferred.is_none() && replaced.prev_kv.unwrap().value == value);
+}
+
+#[test]
 fn a_write_with_a_small_response_keeps_no_view() {
     let mut kv = uneven();
     let keys = RequestOp::Range(RangeRequest {

@@ -14,7 +14,6 @@ pub(crate) mod lifecycle;
 pub(crate) mod list_threads;
 mod node_turns;
 pub(crate) mod permit;
-pub(crate) mod results;
 pub(crate) mod views;
 pub(crate) mod waiters;
 mod wake_turns;
@@ -37,7 +36,6 @@ use budget::{Budget, Lane};
 use disks::Disks;
 use flow_control::FlowControl;
 use list_threads::ListThreads;
-use results::Results;
 use waiters::Waiters;
 use workers::Workers;
 
@@ -52,7 +50,6 @@ pub struct Gate {
     pub(crate) disks: Arc<Disks>,
     pub(crate) flow_control: Arc<FlowControl>,
     node_turns: Arc<node_turns::NodeTurns>,
-    results: Arc<Results>,
     pub waiters: Arc<Waiters>,
     wake_turns: Arc<wake_turns::WakeTurns>,
     pub workers: Arc<Workers>,
@@ -72,7 +69,6 @@ impl Gate {
         lifecycle: watch::Receiver<Lifecycle>,
         auth: Arc<Authentication>,
         budget: Arc<Budget>,
-        results: Arc<Results>,
         waiters: Arc<Waiters>,
         audit_log: Option<Arc<audit::AuditLog>>,
     ) -> Gate {
@@ -91,7 +87,6 @@ impl Gate {
             budget,
             disks: Arc::default(),
             node_turns: Arc::default(),
-            results,
             waiters,
             wake_turns: Arc::default(),
             workers: Arc::new(Workers::new()),

@@ -6,13 +6,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use bytes::Bytes;
 use quorate_base::{Disk, LogRetention, StateMachine};
 use quorate_kv::watch::Meter;
-use quorate_kv::{Applied, Command, Detail, EventBatch, Kv, Response};
+use quorate_kv::{Applied, Command, EventBatch, Kv, ReadView, Response};
 use tokio::sync::mpsc;
 
 use crate::cluster::repair::Repairs;
 use crate::gate::auth::Authentication;
 use crate::gate::budget::Budget;
-use crate::gate::results::Results;
 use crate::gate::waiters::Waiters;
 use crate::hooks::Archiver;
 use crate::keyspaces::etcd::hub::ChargedBatch;
@@ -20,11 +19,11 @@ use crate::keyspaces::{consul, zookeeper};
 use crate::records::Records;
 use crate::records::journal::Recorder;
 use crate::store::observer::Observer;
+use crate::store::output::ViewCharge;
 
 pub(crate) struct Observers {
     pub auth: Arc<Authentication>,
     pub budget: Arc<Budget>,
-    pub results: Arc<Results>,
     pub waiters: Arc<Waiters>,
     pub records: Records,
     pub recorder: Recorder,
@@ -91,12 +90,10 @@ impl Observer for Observers {
         }
     }
 
-    fn wants_detail(&self, command: &Bytes) -> bool {
-        self.results.is_awaited(command)
-    }
-
-    fn detail(&mut self, command: &Bytes, applied: &Applied, detail: Detail) {
-        self.results.keep(command, applied, detail, &self.budget);
+    fn charge_view(&self, view: &ReadView) -> Option<ViewCharge> {
+        // Reads alone may fill the pool. They can wait and a write cannot, so it may draw on the reserve.
+        let has_room = self.budget.views.used() < 2 * self.budget.views.capacity();
+        has_room.then(|| Arc::new(self.budget.pin(view)) as ViewCharge)
     }
 
     fn skipped(&mut self, kv: &Kv) {

@@ -15,7 +15,6 @@ use crate::cluster::repair::Repairs;
 use crate::cluster::{self, auto_compaction, checkpoints, consistency, space};
 use crate::gate::auth::Authentication;
 use crate::gate::budget::{Budget, MemoryLimit};
-use crate::gate::results::Results;
 use crate::gate::waiters::Waiters;
 use crate::gate::{Gate, flow_control};
 use crate::keyspaces::consul::{self, checks};
@@ -66,10 +65,8 @@ impl Handles {
             Arc::new(zookeeper::Shared::default()),
             Arc::new(consul::Shared::default()),
         );
-        let results = Arc::new(Results::default());
         let waiters = Arc::new(Waiters::default());
         let observers = Box::new(Observers {
-            results: results.clone(),
             waiters: waiters.clone(),
             auth: auth.clone(),
             budget: budget.clone(),
@@ -165,15 +162,7 @@ impl Handles {
         let common = Common {
             options: Arc::new(options),
             member,
-            gate: Gate::new(
-                store.clone(),
-                lifecycle,
-                auth,
-                budget,
-                results,
-                waiters,
-                audit_log,
-            ),
+            gate: Gate::new(store.clone(), lifecycle, auth, budget, waiters, audit_log),
             records,
         };
         let etcd = etcd::Shared {

@@ -6,6 +6,7 @@ pub(crate) mod leases;
 pub mod machine;
 pub(crate) mod member;
 pub(crate) mod observer;
+pub(crate) mod output;
 pub(crate) mod peer_requests;
 
 pub(crate) mod shared_kv;
@@ -48,9 +49,9 @@ impl Store {
         }
     }
 
-    /// Replicates an encoded command, and returns its output.
+    /// Replicates an encoded command, whose response has at most one key.
     pub async fn propose(&self, command: Bytes) -> Result<Applied, Error> {
-        Ok(self.handle.propose(command).await??)
+        Ok(self.handle.propose(command).await??.applied)
     }
 
     /// Waits until this member has applied every write that was acknowledged before the call.

@@ -38,6 +38,7 @@ impl Kv {
         // The keys and values are slices of the entry, so each of them holds all its bytes in memory.
         let (who, command) = &Command::decode_with_requester(entry)?;
         let held = entry.len();
+        output.fit_to(command);
         self.check_alarms(command)?;
         self.check_command(who.as_ref(), command)?;
         self.check_reserved(command)?;

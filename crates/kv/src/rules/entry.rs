@@ -25,7 +25,7 @@ pub enum Returning {
     NoKeys,
     /// The whole response, however large it is.
     AllKeys,
-    /// The response with at most 2 MiB of keys and values, and the command's [`Detail`].
+    /// The response with at most 2 MiB of keys and values or with a single key, and the command's [`Detail`].
     Detail,
 }
 

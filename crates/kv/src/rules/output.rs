@@ -29,6 +29,15 @@ impl Output {
         }
     }
 
+    /// Never defers a single key, however large: a view would hold more memory than the key does.
+    pub(crate) fn fit_to(&mut self, command: &Command) {
+        if let Some(work) = &mut self.work
+            && command.max_response_keys() <= 1
+        {
+            *work = Work::UNLIMITED;
+        }
+    }
+
     /// The result of `read`, or `None` if it is skipped or deferred to `list`.
     pub(crate) fn read<T>(
         &mut self,

@@ -11,8 +11,8 @@ use quorate_kv::{Command, Detail, Expiry, Response, reserved};
 
 use super::browse::invalid;
 use crate::diagnostics::Diagnostics;
-use crate::gate::results::Kept;
 use crate::gate::workers::Work;
+use crate::store::output::Kept;
 use crate::{Caller, Code, Error, now_millis};
 
 pub(super) fn split(key: &[u8]) -> Result<(Keyspace, &[u8]), Error> {

@@ -1,9 +1,12 @@
 //! [`Permit`]: a request's access to the store.
 
+use bytes::Bytes;
+use futures_util::future::BoxFuture;
 use quorate_kv::{Applied, Command, Kv, Requester};
 
 use super::Gate;
 use crate::store::Store;
+use crate::store::output::{Kept, Output};
 use crate::{Caller, Error};
 
 /// Proof that the gate has admitted a caller. Until then a member may not even know whether authentication is on, so
@@ -55,10 +58,27 @@ impl<'a> Permit<'a> {
         Ok(found?)
     }
 
-    /// Replicates the command of a client.
+    /// Replicates the command of a client, if its response has at most one key.
     pub async fn propose(&self, command: &Command) -> Result<Applied, Error> {
         let who = self.requester().await?;
         self.store().propose(command.encode_from(who.as_ref())).await
+    }
+
+    /// Replicates an encoded command, and returns its detail too.
+    ///
+    /// `on_applied` runs after the command was applied, even if the caller is canceled meanwhile.
+    pub(crate) async fn propose_detailed(
+        &self,
+        command: Bytes,
+        on_applied: impl FnOnce(&Applied, Option<&Kept>) + Send + 'static,
+    ) -> Result<(Applied, Option<Kept>), Error> {
+        let handle = self.store().handle.clone();
+        let proposal = Box::pin(async move {
+            let Output { applied, detail } = handle.propose(command).await??;
+            on_applied(&applied, detail.as_deref());
+            Ok((applied, detail.map(|detail| *detail)))
+        });
+        uncancellable(proposal).await
     }
 
     /// For requests that would grow the stores. Refuses them while this member's disk is full, or while the
@@ -70,4 +90,25 @@ impl<'a> Permit<'a> {
         }
         Ok(())
     }
+}
+
+/// Awaits a future, and lets a task finish it if the caller is canceled.
+async fn uncancellable<T: Send + 'static>(future: BoxFuture<'static, T>) -> T {
+    struct Finish<T: Send + 'static>(Option<BoxFuture<'static, T>>);
+
+    impl<T: Send + 'static> Drop for Finish<T> {
+        fn drop(&mut self) {
+            if let Some(future) = self.0.take()
+                && !std::thread::panicking()
+                && let Ok(runtime) = tokio::runtime::Handle::try_current()
+            {
+                quorate_env::spawn_on(future, &runtime);
+            }
+        }
+    }
+
+    let mut finish = Finish(Some(future));
+    let output = finish.0.as_mut().expect("set above").await;
+    finish.0 = None;
+    output
 }

@@ -43,8 +43,8 @@ use tokio::time::Instant;
 use crate::gate::audit::{Protocol, Record};
 use crate::gate::budget::Reservation;
 use crate::gate::permit::Permit;
-use crate::gate::results::Kept;
 use crate::records::activity::{Client, ForeignClient, Kind};
+use crate::store::output::Kept;
 use crate::{Caller, Cluster, Code, Common, Error, MemberInfo};
 use activity::client;
 use reads::{as_user, read_consul};
@@ -407,7 +407,7 @@ impl Consul {
         who: Option<Requester>,
         command: Command,
     ) -> Result<(Outcome, i64), Error> {
-        // It makes the command differ from every other, so that each request gets its own outcome.
+        // The entry's format has this field, and gives each proposal an ID of its own.
         let id = RandomState::default().hash_one(0);
         let (journal, client) = (self.records.journal.clone(), permit.caller.address);
         let note_client = move |applied: &Applied, detail: Option<&Kept>| {

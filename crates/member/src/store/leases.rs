@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::Store;
+use super::output::Output;
 use super::peer_requests::{self, Refusal, Request, on_leader};
 use crate::error::Error;
 
@@ -144,7 +145,7 @@ impl Leases {
     fn proposed(
         &self,
         expired: Expired,
-        result: &Result<Result<Applied, quorate_kv::Error>, ProposeError>,
+        result: &Result<Result<Output, quorate_kv::Error>, ProposeError>,
         now: u64,
     ) {
         match result {
@@ -222,7 +223,7 @@ fn revoke_expired(store: &Store) -> usize {
             let id = expired.id;
             let result = store.handle.propose(command.encode()).await;
             match &result {
-                Ok(Ok(applied)) if applied.response == Response::LeaseRevoke { void: false } => {
+                Ok(Ok(output)) if output.applied.response == Response::LeaseRevoke { void: false } => {
                     store
                         .member
                         .store_status

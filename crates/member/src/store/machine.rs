@@ -10,13 +10,14 @@ use quorate_base::machine::{Overflow, SnapshotSink};
 use quorate_base::{
     Damage, DamageKind, Digest, Disk, Index, Job, LogId, LogRetention, SnapshotReader, StateMachine,
 };
-use quorate_kv::{AlarmKind, Applied, Command, EntryOutput, Error, Kv, Options, Returning};
+use quorate_kv::{AlarmKind, Command, EntryOutput, Error, Kv, Options, Returning, StreamedResponse};
 use quorate_marks::reached;
 use tokio::time::Instant;
 
 use super::leases::Leases;
 use super::observer::Observer;
-
+use super::output::Kept;
+pub use super::output::Output;
 use super::shared_kv::SharedKv;
 use super::status::StoreStatus;
 
@@ -70,39 +71,29 @@ impl KvMachine {
     }
 
     /// Applies a command, and tells the observers. Members differ only in `returning`, which cannot change the store.
-    fn apply_returning(
-        &mut self,
-        at: LogId,
-        command: &Bytes,
-        returning: Returning,
-    ) -> Result<Applied, Error> {
+    fn apply_returning(&mut self, at: LogId, command: &Bytes, returning: Returning) -> Result<Output, Error> {
         let mut kv = self.kv.write();
         let started = Instant::now();
         self.observer.applying();
-        let EntryOutput {
-            result: output,
-            detail,
-            ..
-        } = kv.apply_entry(at, command, returning);
+        let EntryOutput { result, detail } = kv.apply_entry(at, command, returning);
         // A failed read is this member's fault and not the command's result, so no observer may see it.
-        if let Err(Error::Storage(why)) = &output {
+        if let Err(Error::Storage(why)) = &result {
             self.failure = Some(why.clone());
-            return output;
+            return Err(Error::Storage(why.clone()));
         }
         let timings = &self.status.operations.timings;
-        timings.applied(command, &output, started);
-        match &output {
+        timings.applied(command, &result, started);
+        let charge = |response: &StreamedResponse| self.observer.charge_view(response.view());
+        let detail = detail.map(|detail| Box::new(Kept::new(detail, charge)));
+        match &result {
             Ok(applied) => {
-                if let Some(detail) = detail {
-                    self.observer.detail(command, applied, detail);
-                }
                 self.status.operations.applied(applied);
                 self.leases.applied(&kv, command, applied);
                 self.observer.applied(&kv, command, applied);
             }
             Err(_) => self.observer.skipped(&kv),
         }
-        output
+        result.map(|applied| Output { applied, detail })
     }
 
     fn publish_damage(&self, kv: &Kv) {
@@ -147,15 +138,10 @@ impl KvMachine {
 }
 
 impl StateMachine for KvMachine {
-    type Output = Result<Applied, Error>;
+    type Output = Result<Output, Error>;
 
     fn apply(&mut self, at: LogId, command: &Bytes) -> Self::Output {
-        let returning = if self.observer.wants_detail(command) {
-            Returning::Detail
-        } else {
-            Returning::AllKeys
-        };
-        self.apply_returning(at, command, returning)
+        self.apply_returning(at, command, Returning::Detail)
     }
 
     fn apply_without_output(&mut self, at: LogId, command: &Bytes) {
@@ -349,10 +335,10 @@ mod tests {
             term: TERM,
             index: machine.applied().index.next(),
         };
-        let applied = machine
+        let output = machine
             .apply(at, &command.encode())
             .expect("nothing is wrong with it");
-        applied.response
+        output.applied.response
     }
 
     #[test]

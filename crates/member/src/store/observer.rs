@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use quorate_base::{Disk, LogRetention};
-use quorate_kv::{Applied, Detail, EventBatch, Kv};
+use quorate_kv::{Applied, EventBatch, Kv, ReadView};
+
+use super::output::ViewCharge;
 
 /// Follows the state machine. The methods run while entries wait, so they must be quick.
 pub(crate) trait Observer: Send + Sync {
@@ -19,13 +21,10 @@ pub(crate) trait Observer: Send + Sync {
     /// A command has succeeded. No read has seen it yet.
     fn applied(&mut self, _kv: &Kv, _command: &Bytes, _applied: &Applied) {}
 
-    /// Whether a request on this member waits for the command's detail.
-    fn wants_detail(&self, _command: &Bytes) -> bool {
-        false
+    /// Accounts for the view from which a write's large response will be read. `None` if there is no memory for it.
+    fn charge_view(&self, _view: &ReadView) -> Option<ViewCharge> {
+        None
     }
-
-    /// The detail that it wanted.
-    fn detail(&mut self, _command: &Bytes, _applied: &Applied, _detail: Detail) {}
 
     /// An entry has changed nothing: it has no command, or that was refused.
     fn skipped(&mut self, _kv: &Kv) {}

@@ -51,7 +51,7 @@ impl One {
         let user = "root".to_owned();
         let (who, id) = (Some(Requester { user, revision }), 0);
         let applied = node.propose(Proposal { who, id, command }.encode()).await;
-        applied.unwrap().unwrap().revision
+        applied.unwrap().unwrap().applied.revision
     }
 
     async fn changes(&self, caller: &Caller, key: &'static str) -> Vec<Change> {

@@ -30,7 +30,8 @@ async fn propose(server: &Server, command: Command) -> i64 {
         .node()
         .propose(Proposal { who, id, command }.encode())
         .await;
-    applied.expect("it is committed").expect("it is valid").revision
+    let output = applied.expect("it is committed").expect("it is valid");
+    output.applied.revision
 }
 
 async fn write(server: &Server, verb: Verb, key: &'static str, value: &'static str) -> i64 {

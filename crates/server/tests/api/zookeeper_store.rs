@@ -44,7 +44,8 @@ const HOUR_MS: u32 = 3_600_000;
 /// Returns the revision after the command.
 async fn propose(server: &Server, command: Command) -> i64 {
     let applied = server.node().propose(command.encode()).await;
-    applied.expect("it is committed").expect("it is valid").revision
+    let output = applied.expect("it is committed").expect("it is valid");
+    output.applied.revision
 }
 
 async fn attach(server: &Server, is_new: bool, timeout_ms: u32) -> i64 {

@@ -17,7 +17,7 @@ use super::{Charged, QueryOptions, RESPONSE_COPIES, audit, checks};
 use crate::gate::audit::Protocol;
 use crate::gate::caller::ANONYMOUS;
 use crate::gate::permit::Permit;
-use crate::gate::results::Kept;
+use crate::store::output::Kept;
 use crate::{Caller, Code, Consul, Error};
 
 /// Monitored checks may take this fraction of the memory limit.

@@ -19,10 +19,10 @@ use crate::gate::audit::{Protocol, Record};
 use crate::gate::auth::USERS_LEVEL;
 use crate::gate::budget::{Budget, MemoryError, Reservation, UNACCOUNTED_BYTES};
 use crate::gate::permit::{Permit, Rows};
-use crate::gate::results::Kept;
 use crate::records::activity::{Kind, Served};
 use crate::records::journal::deleted_by;
 use crate::store::Store;
+use crate::store::output::Kept;
 use crate::{Caller, Error, Etcd};
 use download::Source;
 

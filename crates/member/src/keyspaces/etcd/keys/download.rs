@@ -29,10 +29,10 @@ use crate::gate::Gate;
 use crate::gate::budget::{Budget, Lane, MemoryError, PinnedTables, Reservation};
 use crate::gate::list_threads::ListThreads;
 use crate::gate::permit::Rows;
-use crate::gate::results::Written;
 use crate::gate::workers::{Work, Workers};
 use crate::limits::Limits;
 use crate::records::activity::{Kind, Meter, Served};
+use crate::store::output::Written;
 use crate::{Caller, Error, Etcd, Lifecycle};
 
 /// Chunks that wait for the front end.
