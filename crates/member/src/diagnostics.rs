@@ -20,63 +20,36 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use crate::gate::Gate;
-use crate::records::Records;
-use crate::store::member::MemberState;
-use crate::supervise::supervise;
-use crate::{Common, Handles, Running};
+use crate::keyspaces::Keyspaces;
+use crate::{Cluster, Common, Unchecked};
 
+pub(crate) use inspect::run as sample_health;
 pub use inspect::{MemberStatus, StatusReader, Vitals};
 pub use reporter::Reporter;
 
 /// The diagnostics of one member, for one thread.
 #[derive(Clone)]
 pub struct Diagnostics {
-    handles: Arc<Handles>,
-    gate: Gate,
-    member: Arc<MemberState>,
-    records: Records,
-    state: Arc<State>,
+    pub(crate) cluster: Arc<Cluster>,
+    pub(crate) unchecked: Arc<Unchecked>,
+    pub(crate) keyspaces: Arc<Keyspaces>,
+    /// The keyspaces' gate. Unlike the cluster's, it refuses the data of a disputed store.
+    pub(crate) gate: Gate,
+    pub(crate) state: Arc<Shared>,
 }
 
 /// What all threads share.
 #[derive(Default)]
-struct State {
+pub(crate) struct Shared {
     scan_limits: scan::ScanLimits,
     samples: inspect::Samples,
     key_counter: metrics::KeyCounter,
-}
-
-impl Diagnostics {
-    /// Adds the diagnostics to a member, and begins to sample its health.
-    pub(crate) fn start(handles: Arc<Handles>, running: &mut Running) -> Arc<Diagnostics> {
-        let diagnostics = Diagnostics::new(handles, Arc::default());
-        let sampled = diagnostics.clone();
-        running.spawn(supervise("health sampling", move || {
-            inspect::run(sampled.clone())
-        }));
-        diagnostics
-    }
-
-    /// The same diagnostics, with the handles of another thread.
-    pub(crate) fn for_thread(&self, handles: Arc<Handles>) -> Arc<Diagnostics> {
-        Diagnostics::new(handles, self.state.clone())
-    }
-
-    fn new(handles: Arc<Handles>, state: Arc<State>) -> Arc<Diagnostics> {
-        Arc::new(Diagnostics {
-            gate: handles.gate().clone(),
-            member: handles.gate().member.clone(),
-            records: handles.records().clone(),
-            handles,
-            state,
-        })
-    }
 }
 
 impl Deref for Diagnostics {
     type Target = Common;
 
     fn deref(&self) -> &Common {
-        &self.handles
+        &self.cluster
     }
 }

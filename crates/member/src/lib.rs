@@ -45,7 +45,6 @@ mod diagnostics;
 mod error;
 pub mod files;
 mod gate;
-mod handles;
 mod hooks;
 pub mod ids;
 mod keyspaces;
@@ -63,8 +62,6 @@ mod store;
 pub mod supervise;
 pub mod units;
 mod urls;
-
-use handles::Handles;
 
 pub use clock::now_millis;
 pub use cluster::Cluster;

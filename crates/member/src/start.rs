@@ -29,12 +29,12 @@ use crate::store::machine::KvMachine;
 use crate::store::member::{MemberState, NodeConfig};
 use crate::store::{Store, leases};
 use crate::supervise::{first_panic, supervise};
-use crate::{Common, Handles, Options};
+use crate::{Common, Options, Replica, diagnostics};
 
 /// At most this many clients get a snapshot at a time. Others wait.
 const SNAPSHOTS: usize = 4;
 
-impl Handles {
+impl Replica {
     /// Starts a member on the current tokio runtime. Requests wait until its
     /// [`Lifecycle`](crate::Lifecycle) allows them.
     ///
@@ -45,14 +45,14 @@ impl Handles {
     pub fn start(
         node: quorate::Config,
         options: Options,
-    ) -> BoxFuture<'static, Result<(Arc<Handles>, Running), StartError>> {
-        Box::pin(Handles::assemble(node, options))
+    ) -> BoxFuture<'static, Result<(Arc<Replica>, Running), StartError>> {
+        Box::pin(Replica::assemble(node, options))
     }
 
     async fn assemble(
         node: quorate::Config,
         options: Options,
-    ) -> Result<(Arc<Handles>, Running), StartError> {
+    ) -> Result<(Arc<Replica>, Running), StartError> {
         let auth = Arc::new(Authentication::new(&options.auth));
         let (events, events_out) = mpsc::unbounded_channel();
         let (limit, source) = options
@@ -170,14 +170,15 @@ impl Handles {
             may_lag: Default::default(),
             permitted: Default::default(),
         };
-        let handles = Arc::new(Handles::new(
+        let handles = Arc::new(Replica::new(
             common,
             Arc::new(cluster),
             Arc::new(etcd),
             zookeeper,
             consul,
+            Arc::default(),
         ));
-        let (cluster, consul) = (&handles.cluster, &handles.consul);
+        let (cluster, consul) = (&handles.cluster, &handles.keyspaces.consul);
         let common = &Arc::new(Common::clone(&handles));
         let mut tasks = JoinSet::new();
         // The member stops if one of these panics.
@@ -189,7 +190,7 @@ impl Handles {
         tasks.spawn(space::run(cluster.clone()));
         tasks.spawn(space::full_disk::run(cluster.clone()));
         tasks.spawn(lifecycle::run(cluster.clone(), state, marker));
-        tasks.spawn(keyspaces::end_waits_when_refusing(handles.clone()));
+        tasks.spawn(keyspaces::end_waits_when_refusing(handles.keyspaces.clone()));
         tasks.spawn(consul::waiters::interrupt(consul.clone()));
         tasks.spawn_on(quorate::when_woken(hub_task.run()), &watch_runtime);
         if common.options.lease_checkpoints {
@@ -216,8 +217,12 @@ impl Handles {
             optional(cluster, "disk usage", cluster::disk_usage::run),
             optional(cluster, "limit on slow reads", space::views::run),
             optional(cluster, "scrubbing", cluster::scrub::run),
-            optional(&handles, "replication batching", keyspaces::lag::run),
-            optional(&handles.zookeeper, "ZooKeeper sweeper", zookeeper::sweeper::run),
+            optional(&handles.keyspaces, "replication batching", keyspaces::lag::run),
+            optional(
+                &handles.keyspaces.zookeeper,
+                "ZooKeeper sweeper",
+                zookeeper::sweeper::run,
+            ),
             optional(consul, "Consul node checks", consul::node_checks::run),
             optional(consul, "Consul lock-delays", consul::delays::run),
         ] {
@@ -227,6 +232,11 @@ impl Handles {
             optional(consul, "Consul service checks", checks::run),
             &checks::runtime(consul),
         );
+        tasks.spawn(optional(
+            &handles.diagnostics,
+            "health sampling",
+            diagnostics::sample_health,
+        ));
         let running = Running {
             handle,
             node,

@@ -16,7 +16,7 @@ use super::members::MemberAttributes;
 use super::{Cluster, Shared};
 use crate::tests::Machine;
 pub(super) use crate::tests::simulate;
-use crate::{Caller, Handles, MemoryLimit, Options, Root, Running};
+use crate::{Caller, MemoryLimit, Options, Replica, Root, Running};
 
 pub(super) const ROOT: &Root = &Root {
     is_authenticated: true,
@@ -32,7 +32,7 @@ pub(super) struct Members {
     /// For the members that start from now on.
     pub options: Options,
     disks: Vec<MemDisk>,
-    running: BTreeMap<u64, (Arc<Handles>, Running)>,
+    running: BTreeMap<u64, (Arc<Replica>, Running)>,
 }
 
 impl Index<u64> for Members {
@@ -95,7 +95,7 @@ impl Members {
         let mut options = self.options.clone();
         options.disk = Some(self.disk(id).shared());
         self.running
-            .insert(id, Handles::start(node, options).await.unwrap());
+            .insert(id, Replica::start(node, options).await.unwrap());
     }
 
     pub async fn stop(&mut self, id: u64) {
@@ -104,7 +104,7 @@ impl Members {
         running.join().await.unwrap();
     }
 
-    pub fn handles(&self, id: u64) -> &Handles {
+    pub fn handles(&self, id: u64) -> &Replica {
         &self.running[&id].0
     }
 
@@ -135,7 +135,7 @@ impl Members {
 
     /// Writes one of Consul's keys, and returns the revision.
     pub async fn consul(&self, verb: Verb, key: &'static str) -> i64 {
-        let (consul, ops) = (&self.running[&1].0.consul, vec![Op::new(verb, key.into())]);
+        let (consul, ops) = (self.running[&1].0.consul(), vec![Op::new(verb, key.into())]);
         consul.consul_txn(&Caller::default(), ops, false).await.unwrap();
         self[1].revision()
     }

@@ -47,8 +47,14 @@ impl Diagnostics {
     /// If the member is stopping.
     pub async fn activity_report(&self, root: &Root, limit: usize) -> Result<Report, Error> {
         let limit = limit.min(MAX_ROWS);
-        let (slowest, by_client) = self.handles.hub().survey_watchers(self.name(), limit).await?;
-        let (synced, unsynced) = self.handles.hub().watchers();
+        let (slowest, by_client) = self
+            .keyspaces
+            .etcd
+            .state
+            .hub
+            .survey_watchers(self.name(), limit)
+            .await?;
+        let (synced, unsynced) = self.keyspaces.etcd.state.hub.watchers();
         let window = lock(&self.records.activity.window).clone();
         let mut report = window.report(Instant::now());
         report.slow_requests = lock(&self.records.activity.slow_requests)
@@ -77,10 +83,16 @@ impl Diagnostics {
     }
 
     fn watching_clients(&self, etcd: HashMap<Client, u64>) -> Vec<WatchingClient> {
-        let tree = self.handles.tree_observer().map(|tree| tree.watches());
+        let tree = self
+            .keyspaces
+            .zookeeper
+            .state
+            .observer
+            .get()
+            .map(|tree| tree.watches());
         let by_address = [
             (Protocol::Zookeeper, tree.unwrap_or_default()),
-            (Protocol::Consul, self.handles.consul_waiters().by_client()),
+            (Protocol::Consul, self.gate.waiters.by_client()),
         ];
         let others = by_address.into_iter().flat_map(|(protocol, counts)| {
             let row = move |(address, count)| ((Client::new(address, None).address(), None, protocol), count);
@@ -96,7 +108,7 @@ impl Diagnostics {
     pub fn counters(&self, _root: &Root) -> Counters {
         let (reads, read_seconds) = self.records.activity.sampler.totals(Kind::Read);
         let (writes, write_seconds) = self.records.activity.sampler.totals(Kind::Write);
-        let (synced, unsynced) = self.handles.hub().watchers();
+        let (synced, unsynced) = self.keyspaces.etcd.state.hub.watchers();
         Counters {
             reads,
             read_seconds,

@@ -156,7 +156,7 @@ pub(crate) async fn run(diagnostics: Arc<Diagnostics>) {
     };
     let disk = async {
         loop {
-            let totals = DiskTotals::read(diagnostics.handles.unchecked.node().metrics());
+            let totals = DiskTotals::read(diagnostics.unchecked.node().metrics());
             diagnostics.samples().sample_disk(totals);
             // A hung file system must not block this thread.
             let dir = diagnostics.member.config.data_dir.clone();
@@ -220,9 +220,9 @@ impl Diagnostics {
             self.gate.check_user_without_waiting(caller).await?;
         }
         let (size, alarms) = self.size_and_alarms().await?;
-        let max_size = self.handles.cluster.largest_size(size.total).await;
+        let max_size = self.cluster.largest_size(size.total).await;
         Ok(MemberStatus {
-            node: self.handles.unchecked.node().status(),
+            node: self.unchecked.node().status(),
             max_size,
             size,
             alarms: self.with_pending_alarms(alarms),
@@ -237,16 +237,16 @@ impl Diagnostics {
 
     /// How this member's disk and state machine have been doing.
     pub fn vitals(&self, _root: &Root) -> Vitals {
-        let totals = DiskTotals::read(self.handles.unchecked.node().metrics());
+        let totals = DiskTotals::read(self.unchecked.node().metrics());
         self.samples().vitals(&totals, Instant::now())
     }
 
     /// Whether a read or a scrub has hit a corrupt block of the store's present file. `None` if the store does not
     /// respond.
     pub async fn has_corrupt_block(&self, _root: &Root) -> Option<bool> {
-        let read = self.handles.unchecked.read_unchecked(true, |_| ());
+        let read = self.unchecked.read_unchecked(true, |_| ());
         tokio::time::timeout(2 * STORE_TIMEOUT, read).await.ok()?.ok()?;
-        Some(self.handles.cluster.keeps_corrupt_block())
+        Some(self.cluster.keeps_corrupt_block())
     }
 
     /// The size of the store, and the alarms. During a repair, the size is the last known, and no alarm is known.
@@ -266,7 +266,7 @@ impl Diagnostics {
             .read_on_node(true, |kv| (kv.size(), kv.alarms()))
             .await
         {
-            Err(_) if self.handles.unchecked.node().repair_status().refuses_requests() => last_known(),
+            Err(_) if self.unchecked.node().repair_status().refuses_requests() => last_known(),
             read => read,
         }
     }
@@ -274,7 +274,7 @@ impl Diagnostics {
     /// The state of this member's store. If the state machine does not respond, the sizes are the last known.
     pub async fn store_state(&self, _root: &Root) -> Store {
         let mut alarms = self.with_pending_alarms(Vec::new());
-        let read = self.handles.unchecked.read_unchecked(true, move |kv: &Kv| {
+        let read = self.unchecked.read_unchecked(true, move |kv: &Kv| {
             alarms.extend(kv.alarms());
             let mut alarms: Vec<_> = alarms.iter().map(|alarm| alarm_name(alarm.kind)).collect();
             alarms.sort_unstable();
@@ -300,9 +300,9 @@ impl Diagnostics {
         Store {
             revision: self.revision(),
             keys: keys.map(i64::unsigned_abs),
-            quota_bytes: self.handles.options().quota,
+            quota_bytes: self.options.quota,
             disk_free_bytes: self.samples().disk_free_bytes,
-            auto_compaction: self.handles.options().auto_compaction.is_some() || self.gate.shares_history(),
+            auto_compaction: self.options.auto_compaction.is_some() || self.gate.shares_history(),
             ..store
         }
     }
@@ -332,11 +332,11 @@ impl Diagnostics {
     /// # Errors
     /// If this member is not the leader, or the target does not take over.
     pub async fn transfer_to(&self, _root: &Root, target: NodeId) -> Result<(), Error> {
-        let now = self.handles.unchecked.node().status();
+        let now = self.unchecked.node().status();
         if !now.is_leader() && !now.stopping {
             return Err(quorate::TransferError::NotLeader(now.leader).into());
         }
-        self.handles.unchecked.node().transfer(Some(target)).await?;
+        self.unchecked.node().transfer(Some(target)).await?;
         if self.leader().is_some_and(|leader| leader != target) {
             return Err(Error::Refused {
                 code: Code::FailedPrecondition,

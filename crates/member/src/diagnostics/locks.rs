@@ -182,8 +182,8 @@ impl Diagnostics {
             client: Client::new(Some(client), None).address(),
             user: None,
         };
-        self.handles
-            .consul_waiters()
+        self.gate
+            .waiters
             .of_key(row)
             .into_iter()
             .map(|(client, count)| (owner(client), count))

@@ -44,12 +44,7 @@ impl KeyCounter {
             count.again = Some(Instant::now() + Duration::from_secs(60));
             *count
         };
-        let Ok(view) = diagnostics
-            .handles
-            .unchecked
-            .read_unchecked(true, Kv::read_view)
-            .await
-        else {
+        let Ok(view) = diagnostics.unchecked.read_unchecked(true, Kv::read_view).await else {
             return count.keys.unwrap_or(0);
         };
         let begun = Instant::now();
@@ -76,7 +71,7 @@ impl Diagnostics {
     /// Adds the series of the store and its watchers. The node has its own.
     pub async fn render_metrics(&self, page: &mut MetricsText) {
         render_store(page, self).await;
-        self.handles.cluster.render_repairs(page);
+        self.cluster.render_repairs(page);
         page.gauge(
             "quorate_disk_full",
             "1 if this member's disk is full, or the member has not recovered from that yet.",
@@ -90,9 +85,9 @@ impl Diagnostics {
         page.gauge(
             "etcd_debugging_mvcc_watch_stream_total",
             "Open watch streams.",
-            self.handles.hub().streams(),
+            self.keyspaces.etcd.state.hub.streams(),
         );
-        let (synced, behind) = self.handles.hub().watchers();
+        let (synced, behind) = self.keyspaces.etcd.state.hub.watchers();
         page.gauge("etcd_debugging_mvcc_watcher_total", "Watchers.", synced + behind);
         page.gauge(
             "etcd_debugging_mvcc_slow_watcher_total",
@@ -103,7 +98,7 @@ impl Diagnostics {
 }
 
 async fn render_store(page: &mut MetricsText, diagnostics: &Diagnostics) {
-    let store = diagnostics.handles.unchecked.node().local(|machine| {
+    let store = diagnostics.unchecked.node().local(|machine| {
         let kv = machine.kv();
         let revisions = (kv.revision(), kv.compacted_revision());
         let counts = (kv.alarms(), kv.compacted_changes());
@@ -155,8 +150,7 @@ async fn render_store(page: &mut MetricsText, diagnostics: &Diagnostics) {
     }
     // Public alerts compare the size with this, so that none fires where there is no quota.
     let quota = diagnostics
-        .handles
-        .options()
+        .options
         .quota
         .map_or("+Inf".to_owned(), |quota| quota.to_string());
     let about = "The quota of the store; +Inf: none.";
@@ -164,7 +158,7 @@ async fn render_store(page: &mut MetricsText, diagnostics: &Diagnostics) {
     page.gauge(
         "quorate_quota_exempt_bytes",
         "Part of the store that does not count toward the quota: the deletions of the compacted revision.",
-        diagnostics.handles.cluster.quota_exempt_bytes(),
+        diagnostics.cluster.quota_exempt_bytes(),
     );
     let operations = &diagnostics.member.store_status.operations;
     operations.timings.render(page);

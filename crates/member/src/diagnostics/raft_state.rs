@@ -22,7 +22,7 @@ impl Diagnostics {
             config_index,
             followers,
             ..
-        } = self.handles.unchecked.node().raft_state().await?;
+        } = self.unchecked.node().raft_state().await?;
         let run = |first: LogId| TermRun {
             first_index: first.index.0,
             term: first.term.0,

@@ -16,7 +16,7 @@ use crate::{Caller, CheckSummary, Error, Root};
 impl Diagnostics {
     /// The state of the checks, if this member runs them.
     pub fn check_summary(&self, _root: &Root) -> Option<CheckSummary> {
-        self.handles.consul.check_summary()
+        self.keyspaces.consul.check_summary()
     }
 
     /// Lists the services that the caller may read. It needs no leader.
@@ -33,7 +33,7 @@ impl Diagnostics {
         let mut found = read_as(permit, permit.requester().await?, true, 2, &read).await?;
         let (mut services, mut listing) = found.value;
         if !stale {
-            refresh_outputs(&self.handles.consul, permit, &mut listing, &mut found.memory).await?;
+            refresh_outputs(&self.keyspaces.consul, permit, &mut listing, &mut found.memory).await?;
         }
         (services.instances, services.stale) = (listing.joined().map(describe).collect(), stale);
         Ok(services)

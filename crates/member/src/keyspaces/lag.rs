@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
-use crate::Handles;
+use super::Keyspaces;
 use crate::store::peer_requests::{self, Request};
 
 /// How often the member decides whether it may lag, and renews the permission.
@@ -18,20 +18,20 @@ const BUSY: u64 = 40;
 /// The member does not lag for this many intervals after it has had a watcher. Those of locks come and go.
 const AFTER_WATCHERS: u32 = 60;
 
-pub(crate) async fn run(handles: Arc<Handles>) {
-    let (mut commit, mut allowed, mut watched) = (handles.member.status.borrow().commit, false, 0_u32);
+pub(crate) async fn run(keyspaces: Arc<Keyspaces>) {
+    let (mut commit, mut allowed, mut watched) = (keyspaces.member.status.borrow().commit, false, 0_u32);
     loop {
         tokio::time::sleep(INTERVAL).await;
-        let before = std::mem::replace(&mut commit, handles.member.status.borrow().commit);
-        let has_tree_clients = handles
+        let before = std::mem::replace(&mut commit, keyspaces.member.status.borrow().commit);
+        let has_tree_clients = keyspaces
             .zookeeper
             .state
             .observer
             .get()
             .is_some_and(|tree| tree.has_clients());
-        watched = if handles.etcd.state.hub.streams() > 0
+        watched = if keyspaces.etcd.state.hub.streams() > 0
             || has_tree_clients
-            || handles.consul.blocked_queries() > 0
+            || keyspaces.consul.blocked_queries() > 0
         {
             AFTER_WATCHERS
         } else {
@@ -39,13 +39,13 @@ pub(crate) async fn run(handles: Arc<Handles>) {
         };
         let allow = watched == 0 && commit.0.saturating_sub(before.0) >= BUSY;
         let was_allowed = std::mem::replace(&mut allowed, allow);
-        let leader = handles.leader().filter(|leader| *leader != handles.id());
+        let leader = keyspaces.leader().filter(|leader| *leader != keyspaces.id());
         // This stays set for one more interval, in which the last batch arrives.
         let may_lag = leader.is_some() && (allow || was_allowed);
-        handles.etcd.state.may_lag.store(may_lag, SeqCst);
+        keyspaces.etcd.state.may_lag.store(may_lag, SeqCst);
         if let Some(leader) = leader.filter(|_| may_lag) {
             let request = Request::AllowLag(allow);
-            let sent = peer_requests::send::<bytes::Bytes>(handles.own_store(), leader, &request);
+            let sent = peer_requests::send::<bytes::Bytes>(keyspaces.own_store(), leader, &request);
             let _ = tokio::time::timeout(INTERVAL, sent).await;
         }
     }

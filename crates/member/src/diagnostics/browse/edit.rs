@@ -64,7 +64,7 @@ impl Diagnostics {
         else {
             return Err(invalid("ttl must be positive"));
         };
-        let (lease, _) = self.handles.etcd.grant_lease(caller, 0, ttl).await?.value;
+        let (lease, _) = self.keyspaces.etcd.grant_lease(caller, 0, ttl).await?.value;
         let result = self
             .swap_with_lease(
                 caller,
@@ -81,7 +81,7 @@ impl Diagnostics {
             Ok(Swapped { succeeded: false, .. }) | Err(Error::Store(_) | Error::Refused { .. })
         ) {
             // If this fails, the empty lease expires.
-            let _ = self.handles.etcd.revoke_lease(caller, lease).await;
+            let _ = self.keyspaces.etcd.revoke_lease(caller, lease).await;
         }
         result
     }
@@ -118,7 +118,7 @@ impl Diagnostics {
                 ..RangeRequest::default()
             })],
         };
-        let mut response = self.handles.etcd.txn(caller, txn, false).await?;
+        let mut response = self.keyspaces.etcd.txn(caller, txn, false).await?;
         let current = match response.responses.pop() {
             Some(ResponseOp::Put(_)) => None,
             Some(ResponseOp::Range(mut range)) => range.kvs.pop().map(key_value),
@@ -190,7 +190,7 @@ impl Diagnostics {
             success: vec![RequestOp::DeleteRange(delete)],
             failure: Vec::new(),
         };
-        let response = self.handles.etcd.txn(caller, txn, false).await?;
+        let response = self.keyspaces.etcd.txn(caller, txn, false).await?;
         let count = match response.responses.first() {
             Some(ResponseOp::DeleteRange(deleted)) => deleted.deleted.cast_unsigned(),
             None => 0,

@@ -61,7 +61,6 @@ impl Diagnostics {
     /// grown then.
     pub async fn earlier_total_usage(&self, _root: &Root) -> Option<UsageRow> {
         let compacted = self
-            .handles
             .unchecked
             .read_unchecked(true, |kv| kv.compacted_revision().max(0))
             .await
@@ -80,7 +79,6 @@ impl Diagnostics {
             return Ok(None);
         };
         let revisions = self
-            .handles
             .unchecked
             .read_unchecked(true, |kv| (kv.revision(), kv.compacted_revision().max(0)));
         let (revision, compacted) = revisions.await?;

@@ -54,7 +54,7 @@ impl Backend for Live<'_> {
     async fn commit(&self, txn: TxnRequest) -> Result<Option<i64>, Error> {
         match self
             .diagnostics
-            .handles
+            .keyspaces
             .etcd
             .txn(self.caller, convert::txn(txn), false)
             .await

@@ -201,7 +201,7 @@ impl Diagnostics {
             revision,
             changed,
             missing_leases,
-            max_keys: self.handles.etcd.max_txn_ops().min(MAX_KEYS) as u64,
+            max_keys: self.keyspaces.etcd.max_txn_ops().min(MAX_KEYS) as u64,
             max_bytes: self
                 .max_request_bytes()
                 .saturating_sub(COMMAND_OVERHEAD + user_bytes) as u64,

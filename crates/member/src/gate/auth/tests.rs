@@ -16,10 +16,10 @@ use super::*;
 use crate::gate::Gate;
 use crate::gate::permit::{Permit, Rows};
 use crate::store::peer_requests::Refusal;
-use crate::{Caller, Error, Handles, Options};
+use crate::{Caller, Error, Options, Replica};
 
 /// Runs a test on a new cluster, in which authentication is off.
-pub(super) async fn with_members(count: usize, test: impl AsyncFnOnce(&[Arc<Handles>])) {
+pub(super) async fn with_members(count: usize, test: impl AsyncFnOnce(&[Arc<Replica>])) {
     let dir = TempDir::new();
     let free = Vec::from_iter((0..count).map(|_| TcpListener::bind("127.0.0.1:0").unwrap()));
     let addresses = Vec::from_iter(free.iter().map(|port| port.local_addr().unwrap()));
@@ -31,7 +31,7 @@ pub(super) async fn with_members(count: usize, test: impl AsyncFnOnce(&[Arc<Hand
         let mut node = quorate::Config::new(NodeId(id), 1, &name, members.clone(), dir.0.join(&name));
         node.timeout *= 20;
         node.transport = Some(Arc::new(TcpTransport::new(vec![listener], node.timeout).unwrap()));
-        started.push(Handles::start(node, Options::default()).await.unwrap());
+        started.push(Replica::start(node, Options::default()).await.unwrap());
     }
     let (members, running): (Vec<_>, Vec<_>) = started.into_iter().unzip();
     for member in &members {
@@ -78,7 +78,7 @@ fn log_in(auth: &Authentication, user: &str, index: u64) {
 }
 
 /// The member's gate with the users of [`enabled`], of which its cluster knows nothing.
-fn with_users(member: &Handles) -> Gate {
+fn with_users(member: &Replica) -> Gate {
     Gate {
         auth: Arc::new(enabled(&AuthOptions::default())),
         ..member.gate.clone()

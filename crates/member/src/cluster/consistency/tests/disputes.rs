@@ -18,13 +18,13 @@ async fn serves(members: &Members, id: u64) -> bool {
         ..RangeRequest::default()
     };
     let errors = [
-        member.etcd.range(&caller, range.clone(), true).await.err(),
-        member.etcd.range(&caller, range, false).await.err(),
-        member.etcd.watch(caller.clone(), crate::Unencoded).await.err(),
-        member.zookeeper.read_tree(|_| ()).await.err(),
-        member.consul.consul_txn(&caller, get, true).await.err(),
-        member.consul.public_instances("web".into(), 0).await.err(),
-        member.gate().admit_local(&caller).await.err(),
+        member.etcd().range(&caller, range.clone(), true).await.err(),
+        member.etcd().range(&caller, range, false).await.err(),
+        member.etcd().watch(caller.clone(), crate::Unencoded).await.err(),
+        member.zookeeper().read_tree(|_| ()).await.err(),
+        member.consul().consul_txn(&caller, get, true).await.err(),
+        member.consul().public_instances("web".into(), 0).await.err(),
+        member.keyspaces.gate.admit_local(&caller).await.err(),
     ];
     let expected = errors[0].as_ref().map(|_| CORRUPT);
     assert!(errors.iter().all(|it| *it == expected), "{errors:?}");
@@ -36,7 +36,7 @@ fn a_disputed_store_serves_only_the_operator_until_the_alarm_is_disarmed() {
     simulate(async |machine| {
         let mut members = Members::new(machine, 2).ready().await;
         members.diverge(2).await;
-        let etcd = members.handles(2).etcd.clone();
+        let etcd = members.handles(2).etcd().clone();
         let stream = quorate_env::spawn(async move { etcd.refusing().await });
         check(&members[1]).await.unwrap();
         assert!(!serves(&members, 1).await && !serves(&members, 2).await);
@@ -47,7 +47,7 @@ fn a_disputed_store_serves_only_the_operator_until_the_alarm_is_disarmed() {
         assert!(!serves(&members, 2).await, "a restart settles nothing");
 
         let (member, caller) = (&members[2], Caller::default());
-        let renewer = members.handles(2).etcd.lease_renewer(caller.clone()).await;
+        let renewer = members.handles(2).etcd().lease_renewer(caller.clone()).await;
         renewer.unwrap().renew(&[2]).await.unwrap();
         let root = member.authorize_root(&caller).await.unwrap();
         member.compare_keys(&root).await.unwrap();

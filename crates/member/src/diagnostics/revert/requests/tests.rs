@@ -12,11 +12,11 @@ use quorate_proto::quoratepb::auth_command::Change;
 use quorate_testkit::TempDir;
 
 use super::*;
-use crate::{Handles, MemoryLimit, Options, Running};
+use crate::{MemoryLimit, Options, Replica, Running};
 
 struct Started {
     diagnostics: Arc<Diagnostics>,
-    handles: Arc<Handles>,
+    handles: Arc<Replica>,
     running: Running,
     _dir: TempDir,
 }
@@ -39,8 +39,8 @@ async fn cluster(size: u64) -> Vec<Started> {
         let mut options = Options::default();
         options.auth.bcrypt_cost = 4;
         options.memory_limit = Some(MemoryLimit::MIN);
-        let (handles, mut running) = Handles::start(node, options).await.unwrap();
-        let diagnostics = Diagnostics::start(handles.clone(), &mut running);
+        let (handles, running) = Replica::start(node, options).await.unwrap();
+        let diagnostics = handles.diagnostics.clone();
         started.push(Started {
             diagnostics,
             handles,
@@ -62,7 +62,7 @@ impl Started {
             ..PutRequest::default()
         };
         self.handles
-            .etcd
+            .etcd()
             .put(&Caller::default(), put)
             .await
             .unwrap()
@@ -156,7 +156,11 @@ async fn a_request_needs_a_retained_preview_and_both_permissions() {
             "{error}"
         );
     }
-    one.handles.etcd.compact(&anyone, compacted, false).await.unwrap();
+    one.handles
+        .etcd()
+        .compact(&anyone, compacted, false)
+        .await
+        .unwrap();
     let (ann, denied) = (one.log_in().await, Some(AuthError::PermissionDenied.into()));
     for (prefix, preview, expected) in [
         ("a", compacted - 1, Some(preview_compacted(compacted - 1))),
@@ -224,7 +228,7 @@ async fn a_check_lists_changed_keys_and_missing_leases_whether_or_not_some_are_r
                 last_zxid: 0,
             });
             one.handles
-                .zookeeper
+                .zookeeper()
                 .propose_to_tree(open.encode())
                 .await
                 .unwrap();
@@ -234,7 +238,7 @@ async fn a_check_lists_changed_keys_and_missing_leases_whether_or_not_some_are_r
         one.put("_large", CHECK_BYTES).await;
         one.put(key, 1).await;
         let ann = one.log_in().await;
-        one.handles.etcd.grant_lease(&ann, lease, 3600).await.unwrap();
+        one.handles.etcd().grant_lease(&ann, lease, 3600).await.unwrap();
         let request = request(
             "_",
             preview,
