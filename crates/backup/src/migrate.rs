@@ -33,9 +33,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use futures_util::future::LocalBoxFuture;
-use quorate::net::Resolver;
 use quorate::{NodeId, UnixSocket};
 use quorate_client::proxy::ClientForwarder;
+use quorate_net::Resolver;
 use tokio::runtime::Runtime;
 
 use crate::{NodeConfigSource, Snapshot, Summary};

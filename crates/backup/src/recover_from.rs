@@ -4,7 +4,8 @@ use std::path::Path;
 
 use quorate::recover::{RecoverError, Recovery};
 use quorate::rejoin::{Recoverer, Rejoin};
-use quorate_member::{files, recover};
+use quorate_dir::names;
+use quorate_member::recover;
 
 use crate::{Bump, recover_and_bump};
 
@@ -12,7 +13,7 @@ use crate::{Bump, recover_and_bump};
 pub fn member_policy(policy: Rejoin) -> Rejoin {
     let verify = |dir: &Path| recover::verify(dir).map(drop);
     policy
-        .files(files::is_member_state)
+        .files(names::is_member_state)
         .ask_for_id()
         .recoverer(Recoverer { verify, recover })
 }

@@ -104,7 +104,7 @@ fn authority(record: &Value) -> io::Result<CertificateParams> {
 
 /// When the CA's certificate expires. Fails if it has, since nobody would accept what it signs.
 fn authority_expires(dir: &Path) -> io::Result<SystemTime> {
-    let expires = quorate::tls::certificate_expires(&dir.join("ca.crt"), &dir.join("ca.key"));
+    let expires = quorate_net::tls::certificate_expires(&dir.join("ca.crt"), &dir.join("ca.key"));
     let expires = expires.map_err(io::Error::other)?;
     if expires <= SystemTime::now() {
         return Err(io::Error::other(format!(

@@ -10,12 +10,12 @@ use std::io::{self, BufRead, IsTerminal};
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use quorate::files::STORE_FILES;
 use quorate::recover::{self, Recovery, witness_to_retire};
 use quorate::salvage::{self, Report, SET_ASIDE, SalvageError, Salvaged};
 use quorate_backup::{Bump, recover_and_bump};
 use quorate_dir::DirError;
 use quorate_dir::layout::Layout;
+use quorate_dir::names::STORE_FILES;
 use quorate_kv::StoreLoss;
 
 use crate::admin::doctor;

@@ -80,6 +80,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "quorate-member",
         &[
+            "quorate-net",
+            "quorate-dir",
             "quorate-admin",
             "quorate-base",
             "quorate-env",
@@ -104,6 +106,8 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "quorate-backup",
         &[
+            "quorate-net",
+            "quorate-dir",
             "quorate-base",
             "quorate",
             "quorate-archive",
@@ -134,10 +138,14 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-zookeeper-proto",
         ],
     ),
-    ("quorate-consul", &["quorate", "quorate-kv", "quorate-member"]),
+    (
+        "quorate-consul",
+        &["quorate", "quorate-net", "quorate-kv", "quorate-member"],
+    ),
     (
         "quorate-server",
         &[
+            "quorate-net",
             "quorate-base",
             "quorate",
             "quorate-backup",
@@ -150,9 +158,18 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-zookeeper",
         ],
     ),
-    ("quorate-client", &["quorate", "quorate-admin", "quorate-proto"]),
-    ("quorate-witness", &["quorate", "quorate-client", "quorate-proto"]),
-    ("quorate-load", &["quorate", "quorate-client", "quorate-proto"]),
+    (
+        "quorate-client",
+        &["quorate-admin", "quorate-net", "quorate-proto"],
+    ),
+    (
+        "quorate-witness",
+        &["quorate", "quorate-net", "quorate-client", "quorate-proto"],
+    ),
+    (
+        "quorate-load",
+        &["quorate-client", "quorate-net", "quorate-proto"],
+    ),
     (
         "quorate-sim",
         &[

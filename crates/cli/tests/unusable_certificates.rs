@@ -177,7 +177,7 @@ fn no_certificate_is_issued_beyond_its_ca() {
     let read = |name: &str| fs::read_to_string(certs.file(name)).unwrap();
     let expires = |name: &str| {
         let [cert, key] = ["crt", "key"].map(|end| certs.file(&format!("{name}.{end}")));
-        quorate::tls::certificate_expires(cert.as_ref(), key.as_ref()).unwrap()
+        quorate_net::tls::certificate_expires(cert.as_ref(), key.as_ref()).unwrap()
     };
     let age_ca = |days| {
         let key = KeyPair::from_pem(&read("ca.key")).unwrap();

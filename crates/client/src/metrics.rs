@@ -125,7 +125,7 @@ fn is_tls(server: &Uri) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use quorate::tls::TlsOptions;
+    use quorate_net::tls::TlsOptions;
     use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
     use tokio::net::TcpListener;
 

@@ -11,9 +11,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use quorate::net::{Resolver, connect_to_any};
 use quorate_kv::consul::catalog::{Probe, Status, truncated};
 use quorate_member::{Prober, Verdict};
+use quorate_net::{Resolver, connect_to_any};
 use tokio::net::TcpStream;
 use tokio::runtime::Handle as Runtime;
 use tokio::sync::Semaphore;

@@ -71,10 +71,7 @@ pub fn identity_in(dir: &Path) -> Result<Option<Identity>, StartError> {
 
 /// Whether this is the directory of an initial member whose cluster has not been bootstrapped yet, so that its log is
 /// empty. It must be started with the same list of members as before. This locks nothing.
-///
-/// # Errors
-/// If the `identity` file or the log cannot be read.
-pub fn awaits_bootstrap(dir: &Path) -> Result<bool, StartError> {
+pub(crate) fn awaits_bootstrap(dir: &Path) -> Result<bool, StartError> {
     if identity_in(dir)?.is_none_or(|identity| identity.joins()) {
         return Ok(false);
     }

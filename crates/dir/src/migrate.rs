@@ -1,6 +1,7 @@
 //! Brings the directory of an earlier release up to date when a server starts. Each step does nothing on a current one.
 //!
-//! Old file formats are read where they are defined, and are not converted.
+//! Old file formats are read where they are defined, and are not converted. Two steps need the open store, and so are
+//! in `quorate-member`: `verify_at_start`, and the comparison that the file `store.suspect` asks for.
 
 use std::path::Path;
 

@@ -10,8 +10,8 @@ use h2::client::{Connection, ResponseFuture, SendRequest};
 use h2::{Reason, RecvStream, SendStream};
 use http::request::Parts;
 use http::{HeaderMap, Method, Request, StatusCode, Uri, Version};
-use quorate::Stream;
 use quorate_client::Dialer;
+use quorate_net::Stream;
 
 use crate::scan::{Messages, joined};
 

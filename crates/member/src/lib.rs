@@ -43,7 +43,6 @@ mod clock;
 mod cluster;
 mod diagnostics;
 mod error;
-pub mod files;
 mod gate;
 mod hooks;
 pub mod ids;

@@ -153,9 +153,6 @@ pub use lifecycle::found::{found, is_unfinished};
 pub use lifecycle::{backup, recover, rejoin, salvage};
 pub use membership::{Member, MemberChange, Membership};
 pub use quorate_dir::foreign::foreign;
-pub use quorate_dir::inspect::awaits_bootstrap as awaits_founding;
-#[doc(hidden)]
-pub use quorate_dir::names as files;
 pub use quorate_dir::{DirDisk, StartError};
 pub use status::{PeerStatus, Role, Space, Status};
 // For the server's other connections.
@@ -179,8 +176,6 @@ pub use quorate_base::{
     Damage, DamageKind, Digest, Disk, DiskFile, GroupId, Index, Job, LogId, LogRetention, NodeId,
     SnapshotReader, StateMachine, Term,
 };
-#[cfg(feature = "tls")]
-pub use quorate_net::tls;
 pub use quorate_net::{Accepted, Connecting, Stream, TcpTransport, Transport, UnixSocket};
 pub use quorate_node::Upgrade;
 pub use quorate_node::groups::{ReplicaReport, ReplicaSet, ReplicaState};
@@ -188,6 +183,14 @@ pub use quorate_node::history::{HistoryStatus, Relation};
 #[doc(inline)]
 pub use quorate_node::supervisor::Remedy;
 pub use quorate_raft::{Priority, Promote};
+
+/// TLS, for the connections between members and for other connections of a program.
+#[cfg(feature = "tls")]
+pub mod tls {
+    pub use quorate_net::tls::{
+        Handshake, Tls, TlsError, TlsOptions, TlsTransport, close, common_name, explain,
+    };
+}
 
 /// The code in the guides is compiled as tests, and run where possible.
 #[cfg(doctest)]

@@ -1,4 +1,4 @@
-//! Lets an HTTP client connect to a name as [`quorate::net`] does.
+//! Lets an HTTP client connect to a name as [`quorate_net`] does.
 //!
 //! The client makes its own connections, and tries the addresses of one family in turn, so a silent one would use up
 //! a request's time. If a name has several addresses, this therefore races them, and gives the client the winner first.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use quorate::net::{Resolver, connect_to_any};
+use quorate_net::{Resolver, connect_to_any};
 use reqwest::Url;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
 

@@ -29,10 +29,10 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::net::Resolver;
 use quorate::tls::TlsOptions;
 use quorate::{WitnessRequest, WitnessStore};
 use quorate_client::{Cluster, Dialer, Login, Options};
+use quorate_net::Resolver;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;

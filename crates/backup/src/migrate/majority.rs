@@ -1,7 +1,7 @@
 //! Tells whether enough new members are ready for a switch. Each opens its ports for peers when its copy is
 //! ready. So a connection to such a port shows that the member is ready and that this one can reach it.
 
-use quorate::net::Resolver;
+use quorate_net::Resolver;
 use tokio::net::UnixStream;
 use tokio::task::JoinSet;
 use tokio::time::timeout;

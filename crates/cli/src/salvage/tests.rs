@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use quorate::files::{STORE_FILES, is_segment};
+use Fault::{Garbage, Intact, Missing, Outdated};
 use quorate::salvage::{self, SalvageError};
 use quorate::{Builder, Member, NodeId, StartError};
 use quorate_base::Shrink;
+use quorate_dir::names::{STORE_FILES, is_segment};
 use quorate_kv::{Command, Kv, Options, PutRequest, RangeRequest};
 use quorate_testkit::disk::MemDisk;
 
 use super::store::{IntactPart, open_verified};
-use Fault::{Garbage, Intact, Missing, Outdated};
 
 type Files = BTreeMap<String, Vec<u8>>;
 

@@ -10,28 +10,28 @@ const LAYERS: &[&[&str]] = &[
     &[
         "clock",
         "error",
-        "files",
+        "hooks",
         "ids",
         "limits",
         "memory_limit",
+        "policy",
         "supervise",
+        "units",
         "urls",
     ],
     &["store"],
     &["gate"],
-    &["common", "options", "records"],
+    &["options"],
+    &["records"],
     &["cluster"],
     KEYSPACES,
-    &["handles", "keyspaces"],
+    &["keyspaces"],
     &["diagnostics"],
     &["lib", "observers", "peer_service", "recover", "replica", "start"],
 ];
 
 /// These must not use each other.
 const KEYSPACES: &[&str] = &["keyspaces::consul", "keyspaces::etcd", "keyspaces::zookeeper"];
-
-/// This has the settings of all layers.
-const HOLDERS: &[&str] = &["options"];
 
 /// The modules of the keyspaces and diagnostics that need no permit: they report on the member itself, in any state.
 const WITHOUT_PERMIT: &[&str] = &[
@@ -122,10 +122,7 @@ fn imports(modules: &Modules, module: &str) -> Vec<String> {
 
 fn violations(modules: &Modules) -> Vec<String> {
     let mut found = Vec::new();
-    for module in modules
-        .keys()
-        .filter(|module| !HOLDERS.contains(&module.as_str()))
-    {
+    for module in modules.keys() {
         let (level, layer) = layer_of(module);
         for path in imports(modules, module) {
             let (other_level, other) = layer_of(&path);

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quorate::RepairObstacle;
-use quorate::files::{KEPT_SEGMENT, REPLACED, Role};
 use quorate_admin::repair::KeptData;
+use quorate_dir::names::{KEPT_SEGMENT, REPLACED, Role};
 use quorate_env::fs;
 
 use crate::Cluster;

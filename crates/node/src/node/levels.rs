@@ -1,6 +1,5 @@
 //! What a node tells its driver about feature levels and rolling upgrades.
 
-
 use super::Node;
 use crate::event::Nanos;
 use crate::upgrade::Upgrade;

@@ -26,8 +26,6 @@ pub enum Absence {
     Damaged,
     /// It could not open its state at the chosen entry, for example because it is far behind.
     Elsewhere,
-    /// Its release reports no digests.
-    Unsupported,
 }
 
 /// What the digests of a comparison show.

@@ -3,7 +3,7 @@
 //! ACLs compare this text exactly, so it must equal ZooKeeper's. Java follows RFC 2253, but escapes more than
 //! that requires and has fewer keywords than other libraries.
 
-use quorate::tls::encoded_subject;
+use quorate_net::tls::encoded_subject;
 use tokio_rustls::rustls::pki_types::CertificateDer;
 use x509_cert::attr::AttributeTypeAndValue;
 use x509_cert::der::asn1::Any;

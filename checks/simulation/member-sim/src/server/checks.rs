@@ -6,10 +6,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::files;
 use quorate::rejoin::REPLACED;
 use quorate_admin::repair::RepairKind;
 use quorate_base::disk::OUTVOTED;
+use quorate_dir::names;
 use quorate_member::Caller;
 use quorate_testkit::linearizability::{Call, Op, is_linearizable};
 use tokio::time::sleep;
@@ -153,9 +153,9 @@ impl Cluster<'_> {
 
     /// Why a member could drop a log segment, although its store lacks these writes.
     fn why_truncated(&self, machine: &Machine<'_>, erased: &Erased, lost: &Markers) -> Option<Excuse> {
-        let is_segment = files::is_segment(&erased.file);
+        let is_segment = names::is_segment(&erased.file);
         let trusts_its_store = machine.was_falsified.get() && lost.is_subset(&self.ledger.falsified.borrow());
-        if trusts_its_store && (is_segment || files::is_held_segment(&erased.file, files::SPARE_SEGMENT)) {
+        if trusts_its_store && (is_segment || names::is_held_segment(&erased.file, names::SPARE_SEGMENT)) {
             return Some(Excuse::LogTruncated);
         }
         if !is_segment {
@@ -408,7 +408,7 @@ impl Cluster<'_> {
             let is_kept = |name: &str| {
                 name == REPLACED
                     || is_reported(name)
-                    || is_reported(&format!("{name}{}", files::KEPT_SEGMENT))
+                    || is_reported(&format!("{name}{}", names::KEPT_SEGMENT))
             };
             let Some(data) = machine.volume.copy(DATA) else {
                 continue;
@@ -425,8 +425,8 @@ impl Cluster<'_> {
                 let names = machine.volume.list(DATA);
                 let is_held = |name: &str| {
                     is_spare(name)
-                        || files::is_segment(name)
-                            && names.contains(&format!("{name}{}", files::SPARE_SEGMENT))
+                        || names::is_segment(name)
+                            && names.contains(&format!("{name}{}", names::SPARE_SEGMENT))
                 };
                 present.extend(data.markers(&is_held).into_iter().filter(is_falsified));
             }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate::{DirDisk, LogId, StateMachine};
+use quorate_dir::names;
 use quorate_kv::{Command, Kv, Options};
-use quorate_member::files;
 use tokio::time::sleep;
 
 use super::case::{Fault, Target};
@@ -288,7 +288,7 @@ impl<'a, 'b> Faults<'a, 'b> {
                     if is_rare {
                         name == "identity"
                     } else {
-                        files::is_segment(name)
+                        names::is_segment(name)
                     }
                 };
                 let names = Vec::from_iter(machine.volume.list(DATA).into_iter().filter(is_hit));

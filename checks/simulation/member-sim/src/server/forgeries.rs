@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate::{DirDisk, StateMachine, files};
+use quorate::{DirDisk, StateMachine};
+use quorate_dir::names;
 use quorate_kv::{Kv, Options};
 use quorate_node::history::HISTORY_LEVEL;
 
@@ -48,7 +49,7 @@ pub struct Forgeries {
 }
 
 pub fn is_spare(name: &str) -> bool {
-    name == "store.spare" || files::is_held_segment(name, files::SPARE_SEGMENT)
+    name == "store.spare" || names::is_held_segment(name, names::SPARE_SEGMENT)
 }
 
 impl Forgeries {
@@ -63,7 +64,7 @@ impl Forgeries {
             |it: &&Forgery| it.is_usual && it.label != label && it.number == number && it.is_in_place(*at);
         let originals = BTreeSet::from_iter(self.all.iter().filter(is_original).map(|it| &it.label));
         // A rejoin ends by deleting the former ID's store and log.
-        let is_former = file == "store" || files::is_segment(file) && erased.last_copies.contains(&number);
+        let is_former = file == "store" || names::is_segment(file) && erased.last_copies.contains(&number);
         if originals.len() > 1 && !erased.was_replaced && (is_spare(file) || is_former) {
             let proof =
                 format!("{what}; the stores of {originals:?} were each falsified, and not replaced since");
@@ -74,7 +75,7 @@ impl Forgeries {
 
     /// The writes that a member gives up with this file. A placeholder is empty, and stands for its segment.
     pub fn given_up(&self, label: &str, erased: &Erased) -> Markers {
-        let holds_log = files::is_held_segment(&erased.file, files::SPARE_SEGMENT) && !erased.was_replaced;
+        let holds_log = names::is_held_segment(&erased.file, names::SPARE_SEGMENT) && !erased.was_replaced;
         match self.only_in_log.get(label) {
             Some(writes) if holds_log => writes | &erased.markers,
             _ => erased.markers.clone(),
@@ -86,7 +87,7 @@ impl Forgeries {
         let key = (number, label.to_owned());
         match self.permission(label, erased, number) {
             Some(permission) => drop(self.released.insert(key.clone(), permission)),
-            None if files::is_segment(&erased.file) => {}
+            None if names::is_segment(&erased.file) => {}
             None => return None,
         }
         self.released.get(&key).cloned()
@@ -178,7 +179,7 @@ impl Cluster<'_> {
         let Some(data) = machine.volume.copy(DATA).filter(|_| !machine.is_falsified.get()) else {
             return;
         };
-        let writes = &data.markers(&files::is_segment) - &data.markers(&|name| !files::is_segment(name));
+        let writes = &data.markers(&names::is_segment) - &data.markers(&|name| !names::is_segment(name));
         let only_in_log = &mut self.ledger.forgeries.borrow_mut().only_in_log;
         only_in_log
             .entry(machine.label.clone())

@@ -4,8 +4,9 @@
 use std::path::Path;
 
 use quorate::recover::Recovery;
+use quorate_dir::names;
+use quorate_member::Caller;
 use quorate_member::recover::recover_with;
-use quorate_member::{Caller, files};
 use tokio::time::sleep;
 
 use super::clients::Read;
@@ -124,7 +125,7 @@ fn unconfirmed_snapshot(seed: u64) -> Run<()> {
         // The log before a snapshot is never read again.
         let data = lagging.volume.copy(DATA).ok_or("it has no directory")?;
         if !data
-            .markers(&|name| !files::is_segment(name))
+            .markers(&|name| !names::is_segment(name))
             .is_superset(&cluster.ledger.falsified.borrow())
         {
             return Err("the store with the right value is gone".into());

@@ -8,9 +8,10 @@ use std::time::{Duration, SystemTime};
 
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
-use quorate::tls::{TlsError, public_key, signing_key, verification_algorithm};
+use quorate::tls::TlsError;
 use quorate_env::HashMap;
 use quorate_kv::{AuthError, Requester};
+use quorate_net::tls::{public_key, signing_key, verification_algorithm};
 use ring::hmac;
 use rustls::SignatureScheme;
 use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};

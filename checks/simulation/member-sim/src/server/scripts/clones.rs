@@ -93,7 +93,7 @@ fn the_advice_stands_while_a_member_examines_its_data_again() {
         let machine = &cluster.members[0];
         cluster.members.iter().for_each(|machine| machine.kill());
         for name in machine.volume.list(DATA) {
-            if quorate_member::files::is_segment(&name) {
+            if quorate_dir::names::is_segment(&name) {
                 machine.volume.replace(format!("{DATA}/{name}"), None);
             }
         }

@@ -343,7 +343,7 @@ fn a_former_half_does_not_serve_beside_a_salvaged_member() {
         source.offline(|| {
             let open = |disk| quorate_kv::Kv::open(disk, Default::default());
             let report = quorate::salvage::inspect(dir, open).unwrap();
-            quorate::salvage::salvage(dir, report.cluster, &quorate::files::STORE_FILES, open).unwrap();
+            quorate::salvage::salvage(dir, report.cluster, &quorate_dir::names::STORE_FILES, open).unwrap();
         });
         cluster.partition(former);
         start(&other[..1]).await;
