@@ -39,6 +39,8 @@ class Step:
     programs: str = ""
     # Also installed, but the step runs without them, and reports what it has skipped.
     optional: str = ""
+    # Files and directories, separated by spaces. A check without any always runs; see `selection.py`.
+    inputs: str = ""
 
 
 class Status(Enum):
@@ -46,6 +48,7 @@ class Status(Enum):
     SKIPPED = "skipped"
     FAILED = "FAILED"
     NOT_RUN = "not run"
+    LEFT_OUT = "left out"
 
 
 @dataclass

@@ -17,7 +17,7 @@ jobs:
       fail-fast: false
       matrix:
         include:
-          # No names means all steps. Some of the third-party programs are not available for arm64.
+          # No names means the steps that a change needs, and all steps on main. Some of the third-party programs are not available for arm64.
           - { runner: ubuntu-24.04, steps: "" }
           - { runner: ubuntu-24.04-arm, steps: "test compat/data etcd" }
     runs-on: ${{ matrix.runner }}
@@ -42,7 +42,7 @@ jobs:
       - run: |
           git config --global --add safe.directory "$PWD"
           rustup toolchain install "$RUSTUP_TOOLCHAIN" --profile minimal --component clippy,rustfmt
-      - run: .ci/run --keep-going ${{ matrix.steps }}
+      - run: .ci/run --keep-going ${{ github.event_name == 'push' && '--all' || '' }} ${{ matrix.steps }}
 
   macos:
     runs-on: macos-15
