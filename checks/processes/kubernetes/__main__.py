@@ -18,7 +18,7 @@ from pathlib import Path
 from checks.processes.kubernetes import control_plane, network
 from checks.processes.kubernetes.nodes import Nodes
 from checks.processes.kubernetes.release import Release
-from checks.processes.kubernetes.scenarios import CURRENT, OLD, SCENARIOS
+from checks.processes.kubernetes.scenarios import CURRENT, OLD_TAG, SCENARIOS
 
 PROGRAMS = ("helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kube-scheduler", "ip", "openssl", "nsenter", "setpriv",
             "kubeadm", "age-keygen", "dig")
@@ -27,7 +27,7 @@ PROGRAMS = ("helm", "kubectl", "kube-apiserver", "kube-controller-manager", "kub
 def arguments() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python3 -m checks.processes.kubernetes", description=__doc__)
     parser.add_argument("quorate", type=Path)
-    parser.add_argument("--old", type=Path, help="the binary of version 0.1.2; without it, upgrades change only the image's tag")
+    parser.add_argument("--old", type=Path, help="the binary of version 0.4.0; without it, upgrades change only the image's tag")
     parser.add_argument("--tools", type=Path, help="a directory to search before PATH")
     parser.add_argument("--only", nargs="+", choices=SCENARIOS, default=list(SCENARIOS))
     parser.add_argument("--etcd", type=Path, default=shutil.which("etcd"), help="the etcd to migrate from; default: the one in PATH")
@@ -87,7 +87,7 @@ def check(args: argparse.Namespace) -> int:
     if args.etcd:
         images["etcd"] = args.etcd.resolve()
     if args.old:
-        images[f"quorate:{OLD}"] = args.old.resolve()
+        images[f"quorate:{OLD_TAG}"] = args.old.resolve()
     network.create(directory)
     nodes = Nodes(control_plane.start(current, directory / "control-plane"), images, directory)
     with ThreadPoolExecutor(args.jobs) as pool:

@@ -310,7 +310,15 @@ def restore_revision(_: Namespace) -> None:
     require("--bump-revision=0\n" in output_of(render(restore, "restore.bumpRevision=0")), "0 leaves the choice to the command's default")
     for value in ("auto", "null"):
         refused(render(restore, f"restore.bumpRevision={value}"), "set restore.bumpRevision=")
-    require("--bump-revision" not in output_of(render(restore, "restore.bumpRevision=0,image.tag=0.3.0")), "an old image gets a flag that it rejects")
+    require("--bump-revision" not in output_of(render(restore, "restore.bumpRevision=0,image.tag=0.4.0-released")), "0.4.0 gets a flag that it rejects")
+
+
+def old_images(_: Namespace) -> None:
+    for tag in ("0.1.0", "0.1.1", "v0.1.2", "0.2.0", "0.3.0-arm64", f"0.3.0@sha256:{'0' * 64}"):
+        refused(render(f"image.tag={tag}"), "upgrade through 0.4.0")
+    refused(render("jobs.image=quorate:0.3.0"), "upgrade through 0.4.0")
+    for tag in ("0.4.0", "v0.4.0", "0.10.0", "10.3.0", "latest"):
+        require(f"image: quorate:{tag}\n" in output_of(render(f"image.tag={tag}")), f"the tag {tag} is not used")
 
 
 def second_restore(namespace: Namespace) -> None:
@@ -503,7 +511,7 @@ def bitnami(namespace: Namespace) -> None:
 CHECKS = {
     check.__name__: check
     for check in (files, storage_class, own_files, compaction, volume_of_etcd, aliases, spread, first_start, peer_certificate, twin,
-                  plain_peers, restore_revision, second_restore, anonymous_ports, manifest_guard, rendered_guard, guard_without_jobs, bitnami)
+                  plain_peers, restore_revision, old_images, second_restore, anonymous_ports, manifest_guard, rendered_guard, guard_without_jobs, bitnami)
 }
 
 

@@ -18,13 +18,15 @@ from checks.processes.kubernetes.steps import create_archive, create_key, issue,
 from checks.processes.kubernetes.support import CHART, attempt, refused, require, run, wait_for
 from checks.processes.kubernetes.values import values
 
-OLD = "0.1.2"
+OLD = "0.4.0"
+# Until the next release, the current binary has the same version.
+OLD_TAG = f"{OLD}-released"
 CURRENT = (CHART / "Chart.yaml").read_text().partition("appVersion: ")[2].split()[0]
 
 
 def old_tag(release: Release) -> str:
     """The tag to upgrade from: that of the last release if its binary was given."""
-    return OLD if f"quorate:{OLD}" in release.nodes.images else ""
+    return OLD_TAG if f"quorate:{OLD_TAG}" in release.nodes.images else ""
 
 
 def failures(release: Release) -> None:
@@ -120,8 +122,6 @@ def upgrade(release: Release) -> None:
     release.install(f"image.tag={old}")
     release.verify(f"install {old or 'this version'}", 3)
     members = release.members()
-    if old:
-        refused(release.try_upgrade("replicas=5"), "upgrade the image first")
     release.upgrade(f"image.tag={CURRENT}")
     release.verify(f"upgrade to {CURRENT}", 3)
     release.roll_back()

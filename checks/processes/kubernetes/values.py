@@ -34,7 +34,7 @@ MISTAKES = {
     "migrate.from=etcd:2379": "migrate",
     "migrate.from=https://etcd:2379": "use TLS",
     "migrate.switch=true": "need migrate.from",
-    "backup.keySecret=key,image.tag=0.1.2": "0.3.0 or later",
+    "image.tag=0.3.0": "upgrade through 0.4.0",
     "recoverFrom=quorate-0": "recoverFrom",
     "recoverFrom=other-0/8f3a": "a pod of this release",
     "auth.rootPasswordSecret=root,jobs.enabled=false": "need jobs.enabled",

@@ -155,7 +155,7 @@ monitoring:
 # A CronJob then records that the cluster has formed. The other values apply to it too.
 jobs:
   enabled: true
-  # Default: the members' image. If their tag is 0.2.0 or older, the same repository at this chart's appVersion.
+  # Default: the members' image.
   image: ""
   # For example, to turn off the injection of a sidecar, with which a Job never completes.
   podAnnotations: {}

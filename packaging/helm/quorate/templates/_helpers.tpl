@@ -24,22 +24,10 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ include "quorate.repository" . }}{{ with .Values.image.tag }}:{{ . }}{{ end }}
 {{- end -}}
 
-{{/* Not empty if the members' version predates --auto-rejoin and the commands of the Jobs. */}}
-{{- define "quorate.isOldImage" -}}
-{{- regexFind "^v?0\\.1\\.[0-2]\\b" .Values.image.tag -}}
-{{- end -}}
-
-{{/* Not empty if the members' version lacks encryption and the commands for imports and for rendered manifests. */}}
-{{- define "quorate.isOlderImage" -}}
-{{- if ne (trimPrefix "v" .Values.image.tag) .Chart.AppVersion -}}
-{{- regexFind "^v?0\\.(1\\.[0-2]|2\\.0)\\b" .Values.image.tag -}}
-{{- end -}}
-{{- end -}}
-
 {{/* Not empty if the restore's version keeps the revision by default, and rejects --bump-revision=0. */}}
 {{- define "quorate.keepsRevision" -}}
 {{- $tag := include "quorate.jobImage" . | splitList ":" | last | trimPrefix "v" -}}
-{{- if ne $tag .Chart.AppVersion }}{{ regexFind "^0\\.[34]\\.0\\b" $tag }}{{ end -}}
+{{- if ne $tag .Chart.AppVersion }}{{ regexFind "^0\\.4\\.0\\b" $tag }}{{ end -}}
 {{- end -}}
 
 {{/* Not empty under `helm template`, as Argo CD and Kustomize run it. Helm's hooks then have no effect, or another one. */}}
@@ -74,13 +62,7 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{- end -}}
 
 {{- define "quorate.jobImage" -}}
-{{- if .Values.jobs.image -}}
-{{ .Values.jobs.image }}
-{{- else if include "quorate.isOlderImage" . -}}
-{{ include "quorate.repository" . }}:{{ .Chart.AppVersion }}
-{{- else -}}
-{{ include "quorate.image" . }}
-{{- end -}}
+{{ .Values.jobs.image | default (include "quorate.image" .) }}
 {{- end -}}
 
 {{/* The Secret with the certificate. Empty without TLS. */}}

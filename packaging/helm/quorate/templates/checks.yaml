@@ -5,6 +5,11 @@
 {{- $restore := include "quorate.restore" . }}
 {{- $etcd := include "quorate.migrateFrom" . }}
 
+{{- range list (include "quorate.image" .) (include "quorate.jobImage" .) }}
+{{- if regexMatch ":v?0\\.(1\\.[0-2]|[23]\\.0)\\b[^/]*$" . }}
+{{- fail (printf "the image %s is older than 0.4.0, which this chart does not support: upgrade through 0.4.0, with the chart of that version" .) }}
+{{- end }}
+{{- end }}
 {{- if gt (len $name) 45 }}
 {{- fail (printf "the name %s is longer than 45 characters: set fullnameOverride" $name) }}
 {{- end }}
@@ -53,9 +58,6 @@
 {{- end }}
 {{- if and $etcd (ne (hasPrefix "https" $etcd) (ne (include "quorate.tlsSecret" .) "")) }}
 {{- fail "clients are forwarded to etcd as they are, so use TLS if and only if migrate.from is https" }}
-{{- end }}
-{{- if and (include "quorate.isOlderImage" .) (or $values.backup.keySecret $etcd) }}
-{{- fail "backup.keySecret and migrate need version 0.3.0 or later" }}
 {{- end }}
 {{- if and (or $values.consul.dns $values.consul.checkNetworks) (not $values.consul.enabled) }}
 {{- fail "consul.dns and consul.checkNetworks need consul.enabled" }}
@@ -177,16 +179,6 @@
 {{- end }}
 {{- if and $restore $deployed (ne $restore (get $deployed "restore")) }}
 {{- fail "only `helm install` restores a backup: uninstall this release first" }}
-{{- end }}
-{{- if include "quorate.isOldImage" . }}
-{{- /* New pods of such a version would bootstrap a second cluster behind the same Service. */}}
-{{- if and $deployed (gt $replicas (len (splitList "," $deployed.members))) }}
-{{- fail "adding members needs version 0.2.0 or later: upgrade the image first" }}
-{{- end }}
-{{- end }}
-{{- /* The restore runs in the Jobs' image, whose data directory an older version cannot open. */}}
-{{- if and (include "quorate.isOlderImage" .) $restore .Release.IsInstall }}
-{{- fail "a restore needs version 0.3.0 or later" }}
 {{- end }}
 
 {{- if and $etcd $deployed (not $deployed.migrate) }}

@@ -126,7 +126,6 @@ spec:
             - --listen-client-urls={{ $scheme }}://0.0.0.0:2379
             - --advertise-client-urls={{ $scheme }}://$(POD_NAME).{{ $name }}-members.$(POD_NAMESPACE).svc:2379
             {{- if .Values.backup.keySecret }}
-            # Not a variable, which an older image would ignore.
             - --backup-key-file=/backup-key/key
             {{- end }}
             {{- if $restores }}
