@@ -1,6 +1,6 @@
 """A soak test that combines the features on real processes, and then checks the backup against every write.
 
-Three members of an earlier release start with TLS, users, backups, automatic compaction and a quota. They are upgraded under load,
+Three members of the last release start with TLS, users, backups, automatic compaction and a quota. They are upgraded under load,
 and gain a memory limit and the ZooKeeper and Consul ports. Clients of all three protocols then work through kills, pauses and partitions.
 Once the upgrade is finalized, the cluster also checks services, and the faults include repairs, a member replacement and a full quota.
 The seed fixes the order and length of the faults and the clients' choices, but not their timing.
@@ -181,7 +181,7 @@ class Campaign(ABC):
 
 class Soak(Campaign):
     def __init__(self, run: Run) -> None:
-        super().__init__(run, [f"--quota-backend-bytes={QUOTA_BYTES}"], "0.1.1")
+        super().__init__(run, [f"--quota-backend-bytes={QUOTA_BYTES}"], "0.4.0")
 
     def upgrade(self) -> None:
         self.begin_load(all_protocols=False)

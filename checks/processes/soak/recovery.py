@@ -23,7 +23,6 @@ from checks.processes.soak.resources import MEMORY_LIMIT_MIB
 from checks.processes.soak.workloads import LOCK
 
 STORES: tuple[type[Store], ...] = (Etcd, ZooKeeper, Consul)
-# Version 0.1.1 lacks these flags.
 ALL_PORTS = [f"--memory-limit={MEMORY_LIMIT_MIB}MiB", f"--listen-zookeeper-urls=tls://{{host}}:{zookeeper.PORT}",
              f"--listen-consul-urls=https://{{host}}:{consul.PORT}"]
 State = dict[Key, str]
@@ -93,7 +92,7 @@ class Archive:
     def history(self, first: int, last: int) -> list[Change]:
         """All changes of the clients' keys after revision `first`, up to `last`."""
         changes: list[Change] = []
-        # Releases up to 0.4.0 keep the history by default, and do not accept the flag alone.
+        # Version 0.4.0 keeps the history by default, and does not accept the flag alone.
         keep_history = ["--bump-revision=0"] if "[default: 1000000000]" in " ".join(output(self.binary, "restore", "--help").split()) else []
         while last > first:
             with self.restore("history", 1, last, *keep_history) as cluster:
@@ -116,9 +115,6 @@ def read_piece(cluster: Deployment, first: int, last: int) -> tuple[int, list[Ch
             for event in response.get("events", []):
                 if (revision := int(event["kv"]["mod_revision"])) > last:
                     break
-                # In version 0.1.2, the first watch has the rows of the second too.
-                if not int(response.get("watch_id", 0)) and decode(event["kv"])[0].startswith("__quorate/"):
-                    continue
                 missing.discard(revision)
                 if change := change_of(event):
                     changes.append(change)

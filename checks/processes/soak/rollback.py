@@ -1,8 +1,8 @@
 """Upgrades a cluster from the last release and rolls it back, by rolling restarts under load. Then upgrades and finalizes it.
 
 Clients of all three protocols work throughout, and leaders are killed in between. The history that the older
-version reads from the backup must have every acknowledged write. Services are checked from the first upgrade on; with version 0.1.2,
-which has no catalog, they can be registered only after finalization. If this version adds no feature level, there is nothing to finalize.
+version reads from the backup must have every acknowledged write. Services are checked from the first upgrade on.
+If this version adds no feature level, there is nothing to finalize.
 """
 
 import json
@@ -21,10 +21,6 @@ class Rollback(Campaign):
     def __init__(self, run: Run) -> None:
         super().__init__(run, [f"--quota-backend-bytes={QUOTA_BYTES}", *ALL_PORTS], "0.4.0")
 
-    @property
-    def release_has_services(self) -> bool:
-        return not self.release.startswith("0.1.")
-
     def disrupt(self) -> None:
         cluster, script, released = self.cluster, self.disruptions, self.released
         self.begin_load()
@@ -34,10 +30,7 @@ class Rollback(Campaign):
         adds_level = status["level"] < status["supported_level"]
         self.expect_state("reversible" if adds_level else "finalized")
         services = Services(cluster, self.load)
-        if self.release_has_services:
-            services.start()
-        else:
-            self.run.expect(services.is_registration_refused(), "registering a service is refused before finalization")
+        services.start()
         self.roll(released, "roll back")
         self.run.expect(True, f"from {self.release} to this version and back, with progress of all clients at every step")
         self.check_released_backup(released)
@@ -46,9 +39,6 @@ class Rollback(Campaign):
             self.finalize(released)
         else:
             print(f"Finalization is not checked: {self.release} has the same feature level, {status['level']}.")
-        if not self.release_has_services:
-            services.start()
-            self.run.expect(True, "registering a service works after finalization")
         script.kill("leader")
         script.await_recovery()
         self.run.expect(*services.verdict())
@@ -56,7 +46,7 @@ class Rollback(Campaign):
 
     def install(self, member: Member, binary: str) -> None:
         member.command[0] = binary
-        member.set_flag("--consul-check-networks", CHECK_NETWORKS if binary == self.binary or self.release_has_services else None)
+        member.set_flag("--consul-check-networks", CHECK_NETWORKS)
 
     def roll(self, binary: str, verb: str) -> None:
         """Restarts each member with `binary`. The leader is killed after the first and after the last."""

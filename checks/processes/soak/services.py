@@ -73,15 +73,6 @@ class Services:
         with closing(client.http):
             return retry(f"the checks of {name}", lambda: statuses(client, name))
 
-    def is_registration_refused(self) -> bool:
-        try:
-            self.register("early")
-        except Failed as failure:
-            if "quorate upgrade finalize" not in str(failure):
-                raise
-            return not self.read("early")
-        return False
-
     def start(self) -> None:
         tcp = {"CheckID": "tcp", "TCP": f"{CLIENTS}:{self.port}", **TIMING}
         self.register("healthy", tcp, {"CheckID": "ttl", "TTL": TTL, "Status": "passing"})
