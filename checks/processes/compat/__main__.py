@@ -1,5 +1,5 @@
-"""Checks that the working tree is compatible with the released versions: their stored data, a rolling upgrade under
-load, one with a witness, and one with TLS and authentication.
+"""Checks that the working tree is compatible with the released versions: their stored data, and an upgrade that stops all members.
+From 0.4.0, it also checks a rolling upgrade under load, one with a witness, and one with TLS and authentication.
 
 The first uses the files in `fixtures`. The upgrades and `--record` build the releases from the git history into target/compat.
 The exit code is 1 if a check fails.
@@ -11,14 +11,11 @@ import sys
 from collections.abc import Callable
 from pathlib import Path
 
-from checks.processes.compat import releases, secured, stored, takeovers, upgrade
+from checks.processes.compat import earliest, releases, secured, stored, takeovers, upgrade
 
 FIXTURES = Path(__file__).resolve().with_name("fixtures")
-# These lack the protocols that `stored` uses. The crates' own tests have fixtures of their formats.
-WITHOUT_DATA = ("0.1.0", "0.1.1")
-WITHOUT_WITNESS = (*WITHOUT_DATA, "0.1.2", "0.2.0")
-# `secured` follows the changelog's steps for an upgrade from this release.
-WITHOUT_STEPS = tuple(version for version in releases.RELEASES if version != "0.4.0")
+# The checks of a rolling upgrade, and the release that it must start from.
+ROLLING, ROLLING_FROM = ("upgrade", "witness", "secured"), "0.4.0"
 Scenario = Callable[[str, Path, Path], tuple[str, list[str]]]
 current_binary = functools.cache(releases.current_binary)
 
@@ -32,13 +29,15 @@ def check_upgrade(scenario: Scenario, version: str, released: Path | None, curre
 
 def check_data(version: str, current: Path | None) -> tuple[str, list[str]]:
     try:
-        return stored.check(version, FIXTURES / f"data-{version}.tar.xz", current or current_binary())
+        check = earliest.check if version in earliest.VERSIONS else stored.check
+        return check(version, FIXTURES / f"data-{version}.tar.xz", current or current_binary())
     except (RuntimeError, OSError) as error:
         return "aborted", [str(error)]
 
 
 def record(version: str, released: Path | None) -> tuple[str, list[str]]:
-    stored.record(version, released or releases.released_binary(version), FIXTURES / f"data-{version}.tar.xz")
+    write = earliest.record if version in earliest.VERSIONS else stored.record
+    write(version, released or releases.released_binary(version), FIXTURES / f"data-{version}.tar.xz")
     return "recorded", []
 
 
@@ -51,7 +50,7 @@ def prebuilt(argument: str) -> tuple[str, Path]:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 -m checks.processes.compat", description=__doc__)
-    parser.add_argument("--only", action="append", choices=["data", "upgrade", "witness", "secured"], help="run this check only")
+    parser.add_argument("--only", action="append", choices=["data", "stopped", *ROLLING], help="run this check only")
     parser.add_argument("--record", action="store_true", help="write the fixtures of the releases instead")
     parser.add_argument("--release", action="append", choices=list(releases.RELEASES), help="check against this version only")
     parser.add_argument("--binary", action="append", default=[], type=prebuilt, metavar="VERSION=PATH", help="a prebuilt release")
@@ -59,6 +58,7 @@ def main() -> int:
     options = parser.parse_args()
     checks = {
         "data": lambda version: check_data(version, options.current),
+        "stopped": lambda version: check_upgrade(upgrade.check_stopped, version, dict(options.binary).get(version), options.current),
         "upgrade": lambda version: check_upgrade(upgrade.check, version, dict(options.binary).get(version), options.current),
         "witness": lambda version: check_upgrade(takeovers.check, version, dict(options.binary).get(version), options.current),
         "secured": lambda version: check_upgrade(secured.check, version, dict(options.binary).get(version), options.current),
@@ -66,9 +66,11 @@ def main() -> int:
     failed = False
     for name in options.only or checks:
         for version in options.release or releases.RELEASES:
-            if version in {"data": WITHOUT_DATA, "witness": WITHOUT_WITNESS, "secured": WITHOUT_STEPS}.get(name, ()):
+            if options.record and name != "data":
                 continue
-            if options.record and name in ("upgrade", "witness", "secured"):
+            if name in ROLLING and version != ROLLING_FROM:
+                if options.release:
+                    print(f"{name} {version}: does not apply, because a rolling upgrade starts from {ROLLING_FROM}")
                 continue
             summary, problems = record(version, dict(options.binary).get(version)) if options.record else checks[name](version)
             print(f"{name} {version}: {'FAILED' if problems else 'ok'} ({summary})", *problems, sep="\n  ", flush=True)

@@ -38,7 +38,11 @@ class Member:
 
     def __init__(self, binary: Path, home: Path, version: str) -> None:
         self.binary, self.home, self.token = binary, home, ""
-        # Whether the data has the formats that 0.2.0 added.
+        # Whether the data has users, which 0.1.1 added.
+        self.has_users = version != "0.1.0"
+        # The same for the protocols of ZooKeeper and Consul, which 0.1.2 added.
+        self.has_protocols = version not in ("0.1.0", "0.1.1")
+        # The same for the formats that 0.2.0 added.
         self.is_extended = not version.startswith("0.1.")
         # The same for 0.3.0.
         self.has_histories = not version.startswith(("0.1.", "0.2."))
@@ -63,17 +67,19 @@ class Member:
         return self.run(*arguments, f"--endpoints={self.client}", "--user=root:secret", "--command-timeout=60s", codes=codes)
 
     @contextlib.contextmanager
-    def serving(self, data: str, *flags: str) -> Iterator[None]:
+    def serving(self, data: str, *flags: str) -> Iterator[harness.Member]:
         """The process is killed at the end of the block."""
         place = self.place(data)
         ports = [f"--listen-zookeeper-urls=tcp://{self.zookeeper}", f"--listen-consul-urls=http://{self.consul}"]
-        command = [str(self.binary), "serve", *member_flags("n1", place), *ports, "--bcrypt-cost=4", *flags]
+        command = [str(self.binary), "serve", *member_flags("n1", place), *flags]
+        command += ["--bcrypt-cost=4"] if self.has_users else []
+        command += ports if self.has_protocols else []
         command += [CHECKPOINTS] if self.is_extended else []
         # The tree is read anonymously. Unlike the flag, the variable does not stop a version that lacks it.
         variables = environment() | {"ETCD_ZOOKEEPER_REQUIRE_AUTH": "false"}
         with tempfile.NamedTemporaryFile() as log, harness.Member("n1", place, command, log.name, cwd=self.home, env=variables) as server:
             server.wait_until(f"the start on {data}", lambda: self.http("GET", f"{self.client}/health"), 120)
-            yield
+            yield server
 
     def http(self, method: str, url: str, body: Any = None) -> Any:
         headers = {"Authorization": self.token, "X-Consul-Token": "root:secret"} if self.token else {}
@@ -226,10 +232,20 @@ def record(version: str, binary: Path, fixture: Path) -> None:
             wait_for("the journal", (home / "data/journal").exists)
         if member.has_histories:
             witnessed.record(binary, home / "witnessed", member.has_spares)
-        (home / "expected.json").write_text(json.dumps(expected, indent=1))
-        with tarfile.open(fixture, "w:xz") as packed:
-            for entry in sorted(home.iterdir()):
-                packed.add(entry, entry.name)
+        pack(home, expected, fixture)
+
+
+def pack(home: Path, expected: dict[str, Any], fixture: Path) -> None:
+    (home / "expected.json").write_text(json.dumps(expected, indent=1))
+    with tarfile.open(fixture, "w:xz") as packed:
+        for entry in sorted(home.iterdir()):
+            packed.add(entry, entry.name)
+
+
+def unpack(fixture: Path, home: Path) -> dict[str, Any]:
+    """Returns the expected responses."""
+    subprocess.run(["tar", "-xf", fixture, "--no-same-owner", "-C", home], check=True)
+    return dict(json.loads((home / "expected.json").read_text()))
 
 
 def contains(found: Any, expected: Any) -> bool:
@@ -246,8 +262,7 @@ def check(version: str, fixture: Path, binary: Path) -> tuple[str, list[str]]:
     problems = []
     with tempfile.TemporaryDirectory() as name:
         home = Path(name)
-        subprocess.run(["tar", "-xf", fixture, "--no-same-owner", "-C", home], check=True)
-        expected = json.loads((home / "expected.json").read_text())
+        expected = unpack(fixture, home)
         member = Member(binary, home, version)
         local = tuple(subject for subject in expected if subject in LOCAL)
         member.run("restore", "--from=archive", "--bump-revision=0", *member.identity("from-archive"))

@@ -16,7 +16,7 @@ from checks.support.harness import Cluster, Member, Place, b64
 from checks.support.harness.commands import execute, output
 
 # The first lines of the records that each release writes. Format 2 begins when a record first names a committed entry.
-RELEASED_HEADERS = {"0.3.0": {"quorate witness 1"}, "0.4.0": {"quorate witness 1", "quorate witness 2"}}
+RELEASED_HEADERS = {"0.4.0": {"quorate witness 1", "quorate witness 2"}}
 CURRENT_HEADER = "quorate witness 2"
 RECORD = "record"
 MEMBERS = N1, N2 = range(2)

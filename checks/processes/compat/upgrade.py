@@ -2,10 +2,10 @@
 
 A first attempt stops before the last member and is rolled back. After the rollback and after the upgrade, every member must have
 every acknowledged write at its revision. The second attempt is finalized under load, and the members' hashes must then agree.
+`check_stopped` restarts all members at once instead, which is the only direct upgrade from a release before 0.4.0.
 """
 
 import itertools
-import shutil
 import subprocess
 import threading
 import time
@@ -22,8 +22,6 @@ WRITES_PER_STEP = 100
 # The store has a separate format for large values.
 VALUE_BYTES = (10, 100, 1000, 100, 10, 100, 10, 6000)
 PREFIX, PREFIX_END = "load/", "load0"
-# Reversible upgrades start from 0.1.2. For earlier versions, the changelog prescribes a rebuild.
-ROLLED_BACK_BY_REBUILD = ("0.1.0", "0.1.1")
 
 
 class Load:
@@ -77,26 +75,6 @@ def replace_binary(cluster: Cluster, member: int, binary: Path) -> None:
     cluster.wait_until_healthy(cluster.endpoints[member])
 
 
-def rebuild(cluster: Cluster, peer: Client, member: int, binary: Path) -> None:
-    """Gives the member a new ID and an empty data directory."""
-    server = cluster.members[member]
-    urls = [server.place.peer_url]
-
-    def ids() -> list[str]:
-        return [listed["ID"] for listed in peer.post("cluster/member/list", {})["members"] if listed["peerURLs"] == urls]
-
-    [old_id] = ids()
-    server.shut_down()
-    wait_for(f"the removal of {server.name}", lambda: not ids() or peer.post("cluster/member/remove", {"ID": old_id}))
-    wait_for(f"the addition of {server.name}", lambda: ids() or peer.post("cluster/member/add", {"peerURLs": urls}))
-    shutil.rmtree(server.place.data_dir)
-    server.judge.explain("rejoin")
-    server.command[0] = str(binary)
-    server.set_flag("--initial-cluster-state", "existing")
-    server.start()
-    cluster.wait_until_healthy(cluster.endpoints[member])
-
-
 def move_leader(clients: list[Client], member: int) -> None:
     def has_moved() -> bool:
         target = clients[member].post("maintenance/status", {})["header"]["member_id"]
@@ -135,6 +113,15 @@ def lost_writes(clients: list[Client], writes: dict[str, tuple[str, str]], when:
     return problems
 
 
+def final_problems(clients: list[Client], writes: dict[str, tuple[str, str]]) -> list[str]:
+    problems = lost_writes(clients, writes, "after the upgrade")
+    revision = max(int(revision) for _, revision in writes.values())
+    hashes = [client.post("maintenance/hashkv", {"revision": revision})["hash"] for client in clients]
+    if len(set(hashes)) > 1:
+        problems.append(f"the members' hashes at revision {revision} differ: {hashes}")
+    return problems
+
+
 def check(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
     """Returns a summary and the problems. Raises `RuntimeError` if a member fails or the cluster stops taking writes."""
 
@@ -154,10 +141,7 @@ def check(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
             for member in MEMBERS[:-1]:
                 # The first catches up from the current version, and the second from the release.
                 move_leader(clients, member + 1)
-                if version in ROLLED_BACK_BY_REBUILD:
-                    rebuild(cluster, clients[member + 1], member, released)
-                else:
-                    replace_binary(cluster, member, released)
+                replace_binary(cluster, member, released)
                 load.await_progress(f"with n{member + 1} rolled back")
             problems = lost_writes(clients, load.writes(), "after the rollback")
             upgrade(MEMBERS)
@@ -166,9 +150,26 @@ def check(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
             move_leader(clients, MEMBERS[0])
             load.await_progress("after the finalization")
         writes = load.writes()
-        problems += lost_writes(clients, writes, "after the upgrade")
-        revision = max(int(revision) for _, revision in writes.values())
-        hashes = [client.post("maintenance/hashkv", {"revision": revision})["hash"] for client in clients]
-        if len(set(hashes)) > 1:
-            problems.append(f"the members' hashes at revision {revision} differ: {hashes}")
-        return f"{len(writes)} acknowledged writes", problems
+        return f"{len(writes)} acknowledged writes", problems + final_problems(clients, writes)
+
+
+def check_stopped(version: str, released: Path, current: Path) -> tuple[str, list[str]]:
+    """The members stop under load, so their logs differ in length, and the last is killed."""
+    with Cluster("quorate", [str(released), "serve"]) as cluster:
+        clients = [Client(cluster, member, user=None) for member in MEMBERS]
+        with Load(clients) as load:
+            load.await_progress("before the upgrade")
+            for server in cluster.members[:-1]:
+                if server.shut_down() != 0:
+                    raise RuntimeError(f"{server.name} did not shut down cleanly: {server.log_tail()}")
+            cluster.members[-1].kill()
+            for server in cluster.members:
+                server.command[0] = str(current)
+                server.start()
+            load.await_progress("after the restart")
+            finalize(cluster, current)
+            for member in MEMBERS:
+                move_leader(clients, member)
+                load.await_progress(f"after the finalization, with n{member + 1} as the leader")
+        writes = load.writes()
+        return f"{len(writes)} acknowledged writes", final_problems(clients, writes)
