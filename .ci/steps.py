@@ -35,8 +35,8 @@ PROTOC = "protoc /usr/include/google/protobuf/descriptor.proto"
 
 # Groups of inputs. The checks of the whole product are short, and run after a change to any crate.
 PRODUCT = "crates"
-DIRECTORY = "crates/env crates/wal crates/quorate"
-NETWORK = "crates/env crates/quorate"
+DIRECTORY = "crates/env crates/wal crates/dir crates/quorate"
+NETWORK = "crates/env crates/net crates/quorate"
 LIBRARY = f"crates/base crates/marks crates/raft crates/node {DIRECTORY} {NETWORK}"
 STORE = "crates/kv crates/member"
 AUTHENTICATION = "crates/member/src/gate/auth crates/member/src/gate/auth.rs"

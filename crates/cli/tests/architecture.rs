@@ -218,6 +218,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "quorate-backup",
             "quorate-client",
             "quorate-dir",
+            "quorate-net",
             "quorate-admin",
             "quorate-console",
             "quorate-load",

@@ -4,7 +4,7 @@
 //! [`tokio::time`]. So a simulator can run their unchanged code from one seed. Without the feature `simulation`,
 //! which no shipped program has, each function only calls the standard library, tokio or the operating system.
 //!
-//! This crate is a part of Quorate, and is not designed for outside use.
+//! This crate is internal to Quorate, and may change in any release.
 
 pub mod fs;
 mod random;
@@ -38,7 +38,6 @@ pub fn wall_clock() -> SystemTime {
 }
 
 /// The size of a new log segment, which is `usual` outside a simulation.
-#[doc(hidden)]
 #[inline]
 pub fn segment_bytes(usual: u32) -> u32 {
     #[cfg(feature = "simulation")]

@@ -35,7 +35,6 @@ pub trait Process: Send + Sync {
     fn file_system(&self) -> &dyn FileSystem;
 
     /// A limit on the size of new log segments.
-    #[doc(hidden)]
     fn max_segment_bytes(&self) -> u32 {
         u32::MAX
     }
@@ -66,7 +65,6 @@ pub(crate) fn current() -> Option<Arc<dyn Process>> {
 }
 
 /// The branch that [`select!`](crate::select) polls first, modulo the number of branches.
-#[doc(hidden)]
 pub fn first_branch() -> u32 {
     u32::from(crate::RandomState::default().hash_one(()) as u16)
 }

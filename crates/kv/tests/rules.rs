@@ -631,6 +631,21 @@ impl Workers for Backwards {
     }
 }
 
+fn list(view: ReadView, workers: &dyn Workers, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    let limits = ReadLimits {
+        bytes: 1 << 30,
+        sort_bytes: 1 << 30,
+        cancelled: &Default::default(),
+        workers: Some(workers),
+    };
+    let mut response = StreamedResponse::range(view, request)?;
+    let mut parts = std::iter::from_fn(|| response.next_part(limits).expect("a read succeeds"));
+    match ResponseOp::from_parts(&mut parts) {
+        Some(ResponseOp::Range(found)) => Ok(found),
+        other => panic!("{other:?} is no range"),
+    }
+}
+
 #[test]
 fn a_long_list_is_the_same_when_workers_share_it() {
     const KEYS: usize = 70_000;
@@ -651,7 +666,8 @@ fn a_long_list_is_the_same_when_workers_share_it() {
     }
     support::jobs(&mut store.kv, true);
     let view = store.kv.read_view();
-    let list = view.range_with(&Backwards, &support::all_keys()).unwrap();
+    let shared = |request: &RangeRequest| list(store.kv.read_view(), &Backwards, request);
+    let list = shared(&support::all_keys()).unwrap();
     let found = list.kvs.iter().map(|kv| kv.value.clone());
     assert!(found.eq(values.iter().map(|value| text(&value.to_string()))));
     assert!(list == view.range(&support::all_keys()).unwrap());
@@ -659,5 +675,5 @@ fn a_long_list_is_the_same_when_workers_share_it() {
         limit: 100,
         ..support::all_keys()
     };
-    assert_eq!(view.range_with(&Backwards, &few), view.range(&few));
+    assert_eq!(shared(&few), view.range(&few));
 }

@@ -11,6 +11,8 @@
 //! reach most of ours. What we need from them is a report of the counts, and of the marks that were never
 //! reached. A coverage tool counts lines, and most lines are not worth a look. It does not know which part of
 //! a condition held (a vote refused: for which of three reasons?), and has no stable name for it.
+//!
+//! This crate is internal to Quorate, and may change in any release.
 
 #[cfg(feature = "count")]
 mod count;

@@ -148,6 +148,7 @@ pub use groups::routing::Route;
 pub use host::census::{GroupEvent, GroupEvents, GroupStats};
 pub use host::executor::Executor;
 pub use host::log_damage::{LogDamage, LogRepairs};
+pub use host::peer::requests::PeerRequest;
 pub use lifecycle::builder::Builder;
 pub use lifecycle::found::{found, is_unfinished};
 pub use lifecycle::{backup, recover, rejoin, salvage};
@@ -155,10 +156,6 @@ pub use membership::{Member, MemberChange, Membership};
 pub use quorate_dir::foreign::foreign;
 pub use quorate_dir::{DirDisk, StartError};
 pub use status::{PeerStatus, Role, Space, Status};
-// For the server's other connections.
-pub use host::peer::requests::PeerRequest;
-#[doc(hidden)]
-pub use quorate_net as net;
 // For the server's own threads.
 pub use group::repair::{
     Absence, Audit, CompareError, Repair, RepairObstacle, RepairPhase, RepairStatus, Verdict,

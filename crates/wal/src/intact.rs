@@ -12,7 +12,6 @@ use crate::segment::{self, Segment};
 
 /// What [`read_intact`] finds.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Intact {
     /// A record whose checksum matches.
     Record(Record),

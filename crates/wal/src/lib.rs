@@ -16,6 +16,8 @@
 //! (files), `log`, `upkeep`, `read`, `visit`, `inspect`. For many groups: `groups` (their index), `shared`
 //! (appending), `recover_groups`, `clean` (what to rewrite, and when) and `rewrite`. For damage: `resume` (replays
 //! past it), `scrub` (finds it), `repair` (drops it) and `intact` (reads what is left).
+//!
+//! This crate is internal to Quorate, and may change in any release.
 
 #![cfg_attr(not(test), forbid(clippy::disallowed_methods, clippy::disallowed_types))]
 

@@ -36,7 +36,6 @@ pub enum Record {
 
 /// A record that only a log with groups other than 0 contains.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SharedRecord {
     /// One of the caller's records, or a copy that cleaning made.
     Record {

@@ -14,7 +14,6 @@ use crate::record::Record;
 
 /// Damage that is still on the disk, and what the log's owner must do about it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Repair {
     /// The first damage that was found.
     pub damage: Damage,

@@ -54,7 +54,6 @@ pub struct ScrubStep {
 
 /// The result of a [`ScrubStep`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Scrubbed {
     /// The bytes that the step has covered.
     pub bytes: u64,

@@ -16,7 +16,6 @@ pub(crate) const GROUP_0: GroupId = GroupId(0);
 
 /// One atomic change to the log of one group.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum GroupOp {
     /// Starts an empty log for a group that has none, also after [`Remove`](GroupOp::Remove).
     Create {

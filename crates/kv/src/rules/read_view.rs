@@ -13,7 +13,7 @@ use crate::keyspace::Horizons;
 use crate::rules::hash::{self, HashKv};
 use crate::rules::list::Work;
 use crate::rules::paging::Paging;
-use crate::rules::range::{Reader, Workers, if_quick, unlimited};
+use crate::rules::range::{Reader, if_quick, unlimited};
 use crate::store::flush::Frozen;
 use crate::store::meta::Meta;
 use crate::store::row::Leases;
@@ -72,21 +72,8 @@ impl ReadView {
 
     /// Reads a range, after checking the request.
     pub fn range(&self, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        self.range_from(self.reader(), request)
-    }
-
-    /// Like [`range`](ReadView::range). Workers share the reading if the range is long.
-    pub fn range_with(&self, workers: &dyn Workers, request: &RangeRequest) -> Result<RangeResponse, Error> {
-        let reader = Reader {
-            workers: Some(workers),
-            ..self.reader()
-        };
-        self.range_from(reader, request)
-    }
-
-    fn range_from(&self, reader: Reader<'_>, request: &RangeRequest) -> Result<RangeResponse, Error> {
         request.check()?;
-        unlimited(self.paging.range(reader, request, Work::UNLIMITED))
+        unlimited(self.paging.range(self.reader(), request, Work::UNLIMITED))
     }
 
     /// Like [`Kv::quick_range`](crate::Kv::quick_range): `None` if that would take long.

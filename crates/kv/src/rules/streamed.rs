@@ -105,14 +105,15 @@ pub struct StreamedResponse {
 
 impl StreamedResponse {
     /// The response to a range request, after checking the request.
-    pub fn range(view: ReadView, request: &RangeRequest) -> Result<StreamedResponse, Error> {
+    pub fn range(view: impl Into<Arc<ReadView>>, request: &RangeRequest) -> Result<StreamedResponse, Error> {
         request.check()?;
+        let view = view.into();
         let reader = view.reader();
         reader.check_request(request)?;
         let list = List::range(request, reader.bound(request), view.paging.count(reader, request));
         Ok(StreamedResponse {
             steps: [begin(Operation::Range, reader.latest), Step::List(list)].into(),
-            view: Arc::new(view),
+            view,
             page: Some((request.clone(), Bytes::new(), 0)),
         })
     }

@@ -6,7 +6,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use quorate_base::{Digest, Index, Job, LogId, SnapshotReader, StateMachine};
-use quorate_kv::{Kv, Options, ReadView, ScrubPosition, ScrubStep, Scrubber};
+use quorate_kv::{
+    Error, Kv, Options, RangeRequest, RangeResponse, ReadLimits, ReadView, ResponseOp, ScrubPosition,
+    ScrubStep, Scrubber, StreamedResponse, Workers,
+};
 use quorate_marks::reached;
 use scheduled::sync::mpsc;
 use scheduled::thread;
@@ -43,7 +46,7 @@ struct Member {
 
 /// What a reader keeps open while the store moves on.
 enum Held {
-    View(Box<ReadView>),
+    View(Arc<ReadView>),
     Stream(Box<dyn SnapshotReader>, Vec<u8>),
     Digest(Digest),
 }
@@ -310,7 +313,14 @@ impl Member {
             Held::View(view) => {
                 let mut next = Some(self.history.request(batch));
                 while let Some(request) = next {
-                    let read = || view.range_with(&ListThreads::new(), &request);
+                    let is_large = one_in(2);
+                    let read = || {
+                        if is_large {
+                            list(view.clone(), &ListThreads::new(), &request)
+                        } else {
+                            view.range(&request)
+                        }
+                    };
                     let found = without_waiting("a read", read);
                     next = self
                         .history
@@ -481,4 +491,20 @@ fn run_with(shape: Shape, options: Options) {
         !member.has_reader_written.load(Relaxed),
         "a reader wrote to the disk"
     );
+}
+
+/// Reads a range as a member reads a large one.
+fn list(view: Arc<ReadView>, workers: &dyn Workers, request: &RangeRequest) -> Result<RangeResponse, Error> {
+    let limits = ReadLimits {
+        bytes: 1 << 30,
+        sort_bytes: 1 << 30,
+        cancelled: &Default::default(),
+        workers: Some(workers),
+    };
+    let mut response = StreamedResponse::range(view, request)?;
+    let mut parts = std::iter::from_fn(|| response.next_part(limits).expect("a read succeeds"));
+    match ResponseOp::from_parts(&mut parts) {
+        Some(ResponseOp::Range(found)) => Ok(found),
+        other => panic!("{other:?} is no range"),
+    }
 }
