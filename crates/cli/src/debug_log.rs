@@ -82,7 +82,7 @@ fn line(found: &Located, shared: Option<&SharedRecord>) -> String {
             format!("  base      entries after {start} up to {last} are in earlier segments")
         }
         Item::Record(record) => format!("  {}{}", stored::describe(record), command(record)),
-        Item::OfGroup(group) => match shared.and_then(describe_shared) {
+        Item::OfGroup(group) => match shared.map(describe_shared) {
             Some(what) => format!("  {what}"),
             None => format!("  group {}: record of an unknown kind", group.0),
         },
@@ -98,8 +98,8 @@ fn line(found: &Located, shared: Option<&SharedRecord>) -> String {
 }
 
 /// Describes a record of a log with many groups. Their commands belong to the application and are not decoded.
-fn describe_shared(shared: &SharedRecord) -> Option<String> {
-    Some(match shared {
+fn describe_shared(shared: &SharedRecord) -> String {
+    match shared {
         SharedRecord::Record { group, record } => format!("group {}: {}", group.0, stored::describe(record)),
         SharedRecord::Base {
             group, start, last, ..
@@ -108,8 +108,7 @@ fn describe_shared(shared: &SharedRecord) -> Option<String> {
         }
         SharedRecord::Remove { group } => format!("group {}: removed", group.0),
         SharedRecord::Floor { segment } => format!("floor     segments before {segment} may be removed"),
-        _ => return None,
-    })
+    }
 }
 
 /// Describes an entry's command, if the key-value store can decode it.

@@ -127,7 +127,11 @@ impl DataDir {
                 Layout::Etcd => convert(),
                 _ => Ok(()),
             })?;
-            layout = Layout::of(dir)?;
+            layout = match Layout::of(dir)? {
+                // The nesting has given up before moving a file, and could not remove its marker.
+                Layout::Changing(Operation::Nesting) => Layout::Flat,
+                changed => changed,
+            };
         }
         if matches!(layout, Layout::Empty | Layout::Etcd) {
             return new_member::node_dir(dir, layout, &self.flags);

@@ -196,12 +196,9 @@ impl Supervisor {
             view.config.is_voter(own.id) && place_of(&view.config, &own.addresses) == Ok(own.id)
         };
         let running = replies.iter().filter_map(Reply::view).filter(lists_it);
-        let running = BTreeSet::from_iter(running.map(|view| view.member));
-        running
-            .intersection(&own.founders)
-            .filter(|id| **id != own.id)
-            .count()
-            > own.founders.len() / 2
+        // The others may have replaced their IDs since the bootstrap.
+        let others = BTreeSet::from_iter(running.map(|view| view.member).filter(|id| *id != own.id));
+        others.len() > own.founders.len() / 2
     }
 
     /// Decides from the replies to one survey.

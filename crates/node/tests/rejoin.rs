@@ -182,6 +182,10 @@ fn beside_earlier_data_only_a_running_majority_lets_a_member_start_empty() {
     let may_start = |replies: &[Reply]| supervisor::supervisor(empty(3), None).may_start_empty(replies);
     let running = |n| Reply::Member(follower(n, three()));
     assert!(may_start(&[running(1), running(2)]));
+    let replaced = added(&without(2), 9, 2, Promote::WhenCaughtUp);
+    assert!(may_start(
+        &[1, 9].map(|n| Reply::Member(follower(n, replaced.clone())))
+    ));
     assert!(
         !may_start(&[running(1), running(1)]),
         "one member has two addresses"

@@ -8,6 +8,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use quorate_base::Disk;
 use quorate_env::fs;
 
 use super::Operation;
@@ -27,9 +28,17 @@ pub fn mark(dir: &Path) -> Result<(), DirError> {
     if !entries.is_empty() && (has_member_below || is_shared(dir, &entries, home.as_deref())) {
         return Ok(());
     }
-    let content: &[u8] = if entries.is_empty() { &[0] } else { &[] };
-    let marked = DirDisk::open(dir).and_then(|disk| Operation::Reservation.begin(&disk, content));
-    marked.map_err(DirError::io("write to", dir))
+    let mark = || {
+        let disk = DirDisk::open(dir)?;
+        Operation::Reservation.begin(&disk, &[])?;
+        if entries.is_empty() {
+            // Unlike a write, this needs no space.
+            let marker = disk.open(RESERVED, false)?;
+            marker.set_len(1).and_then(|()| marker.sync())?;
+        }
+        Ok(())
+    };
+    mark().map_err(DirError::io("write to", dir))
 }
 
 /// Whether `dir` is the root, the temporary directory or a person's home. A marker would block new members in

@@ -63,6 +63,10 @@ impl Fault {
 
     /// The evidence and the remedies, for a node that has no supervisor.
     pub fn explain(&self) -> String {
+        // The program that has compared the states names the remedy itself.
+        if self.cause == Cause::Diverged {
+            return self.evidence.clone();
+        }
         Wording::default().advise(self, self.cause.remedies(true)).message
     }
 }

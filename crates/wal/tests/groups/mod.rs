@@ -47,7 +47,6 @@ impl World {
             GroupOp::Remove { group } => {
                 self.0.remove(&group.0);
             }
-            other => panic!("{other:?}"),
         }
     }
 

@@ -99,15 +99,16 @@ impl Window {
         };
         let mut total = Tally::default();
         self.slots.iter().for_each(|slot| total += slot.total);
-        let mut report = Report::default();
-        report.window_seconds = seconds;
-        report.total = total.over(seconds, b"");
-        report.prefixes = busiest(|slot| &slot.prefixes);
-        report.clients = busiest(|slot| &slot.clients);
-        report.users = busiest(|slot| &slot.users);
         let errors = busiest(|slot| &slot.errors).into_iter().take(MAX_MEMBER_ROWS);
-        report.errors = errors.map(failures::error_row).collect();
-        report
+        Report {
+            window_seconds: seconds,
+            total: total.over(seconds, b""),
+            prefixes: busiest(|slot| &slot.prefixes),
+            clients: busiest(|slot| &slot.clients),
+            users: busiest(|slot| &slot.users),
+            errors: errors.map(failures::error_row).collect(),
+            ..Report::default()
+        }
     }
 }
 

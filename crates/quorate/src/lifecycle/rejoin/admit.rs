@@ -146,6 +146,8 @@ impl Rejoin {
     ) -> bool {
         let mut contacts = Contacts::new(&supervisor.applicant.addresses);
         contacts.extend(self.first_contacts.clone());
+        // Unlike other surveys, this one is not repeated.
+        contacts.timeout = Duration::from_secs(5);
         let survey = contacts.survey(transport, &|_, _| true, &|_| false).await;
         supervisor.may_start_empty(&survey.replies)
     }
@@ -445,11 +447,16 @@ impl Rejoin {
     }
 
     fn applicant(&self, config: &Config, found: &Assessment) -> Result<Applicant, StartError> {
-        let mut applicant = Applicant::default();
-        applicant.nonce = random().map_err(StartError::io("generate a random number"))?;
-        (applicant.features, applicant.limit) = (config.features, self.limit);
-        (applicant.name, applicant.id) = (config.name.clone(), config.id);
-        (applicant.data, applicant.last) = (found.data, found.last);
+        let mut applicant = Applicant {
+            nonce: random().map_err(StartError::io("generate a random number"))?,
+            features: config.features,
+            limit: self.limit,
+            name: config.name.clone(),
+            id: config.id,
+            data: found.data,
+            last: found.last,
+            ..Applicant::default()
+        };
         let last_run = self.last_run.as_ref();
         let owner = found.owner.or(last_run.map(|run| (run.cluster, run.id)));
         applicant.former = owner.map(|(_, id)| id);

@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 use crate::host::peer::inquire::ask;
 use crate::membership::Membership;
 
-/// How long a survey waits for members that do not reply.
+/// How long a survey usually waits for members that do not reply.
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// The most addresses that are asked.
 pub(super) const MAX_CONTACTS: usize = 256;
@@ -24,6 +24,8 @@ type Filter<'a> = &'a (dyn Fn(&View, Option<&str>) -> bool + Sync);
 
 /// The peer addresses of the other members.
 pub(super) struct Contacts {
+    /// How long a survey waits for members that do not reply.
+    pub timeout: Duration,
     own: Vec<String>,
     others: BTreeSet<String>,
     /// Those that are known only because a process has connected from there.
@@ -42,6 +44,7 @@ pub(super) struct Survey {
 impl Contacts {
     pub fn new(own: &[String]) -> Contacts {
         Contacts {
+            timeout: TIMEOUT,
             own: own.to_vec(),
             others: BTreeSet::new(),
             visitors: BTreeSet::new(),
@@ -91,7 +94,7 @@ impl Contacts {
             async move { (ask(&*transport, &address, Question::Survey, own).await, address) }
         };
         let mut asking: JoinSet<_> = self.all().into_iter().map(question).collect();
-        let (deadline, mut survey) = (Instant::now() + TIMEOUT, Survey::default());
+        let (deadline, mut survey) = (Instant::now() + self.timeout, Survey::default());
         while let Ok(Some(asked)) = timeout_at(deadline, asking.join_next()).await {
             let (reply, address) = match asked {
                 Ok((Ok(reply), address)) => (reply, address),
