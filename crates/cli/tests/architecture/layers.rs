@@ -105,11 +105,11 @@ fn imports(modules: &Modules, module: &str) -> Vec<String> {
     };
     let code = &modules[module];
     let mut used = paths_after(code, "crate::");
-    for path in paths_after(code, "super::") {
+    for path in paths_after(&code.replace("::super", "::UP"), "super::") {
         let mut parts = Vec::from_iter(module.trim_end_matches("::mod").split("::"));
         parts.pop();
         for part in path.split("::") {
-            if part == "super" {
+            if part == "UP" {
                 parts.pop();
             } else {
                 parts.push(part);
