@@ -53,7 +53,6 @@ impl Rejoin {
         transport: Arc<dyn Transport>,
     ) -> Result<Option<Joined>, Box<Exit>> {
         self.features = config.features;
-        self.empty_start = None;
         let mut is_retry = false;
         let joined = loop {
             let mut found = self.inspect(config).await?;
@@ -78,14 +77,7 @@ impl Rejoin {
                 .survey_in_lobby(config, &mut found, transport.clone())
                 .await?
             {
-                Outcome::Start => {
-                    let is_new = found.data == Data::Empty && !config.join;
-                    self.empty_start = is_new
-                        .then(|| self.supervisor(config, &found))
-                        .transpose()
-                        .map_err(|error| self.cannot_start(error))?;
-                    break None;
-                }
+                Outcome::Start => break None,
                 Outcome::Join(id, view) => break Some(self.move_aside(config, found, id, *view).await?),
                 Outcome::Recover => self.recover(config, found).await?,
                 Outcome::Retire => self.loss = Some(describe(Cause::Superseded, &config.members)),
@@ -102,6 +94,7 @@ impl Rejoin {
         if let Some(joined) = &joined {
             let (member, cluster) = (format!("{:x}", joined.id.0), format!("{:x}", joined.cluster));
             tracing::info!(member, cluster, members = joined.members.len(), "joining");
+            self.empty_start = None;
             self.first_contacts = joined
                 .members
                 .values()
@@ -197,6 +190,7 @@ impl Rejoin {
         let supervisor = self
             .supervisor(config, found)
             .map_err(|error| self.cannot_start(error))?;
+        self.empty_start = (found.data == Data::Empty && !config.join).then(|| supervisor.clone());
         let mut contacts = self.contacts(config, found, &supervisor.applicant.addresses);
         if found.data == Data::Intact && self.is_automatic() && contacts.is_empty() {
             contacts.extend(logged_addresses(found, config).await);
