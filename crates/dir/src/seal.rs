@@ -2,7 +2,7 @@
 //!
 //! | Part | Bytes; numbers are little-endian |
 //! | --- | --- |
-//! | Header | [`MAGIC`]; the cluster ID, the history ID or 0, the group ID, the term and the index (u64 each); the [`Kind`] (u8) |
+//! | Header | `MAGIC`; the cluster ID, the history ID or 0, the group ID, the term and the index (u64 each); the `Kind` (u8) |
 //! | Entry | The header; the command, if there is one; the CRC32C of all that (u32) |
 //! | Snapshot | The header; frames, of which only the last is empty |
 //! | Frame | A length (u32); that many bytes of the state; the CRC32C of the header and of all lengths and bytes so far (u32) |

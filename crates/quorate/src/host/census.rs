@@ -15,7 +15,7 @@ const MAX_EVENTS: usize = 1 << 15;
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum GroupEvent {
-    /// The replica runs, and [`Groups::get`](super::Groups::get) returns it.
+    /// The replica runs, and [`Groups::get`](crate::Groups::get) returns it.
     Started(GroupId),
     /// The replica has learned that the given host leads its group, or knows no leader any more.
     Leader(GroupId, Option<NodeId>),

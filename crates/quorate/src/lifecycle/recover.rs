@@ -1,5 +1,5 @@
 //! Makes a new cluster from one member's data, after the majority of the old cluster is lost for good.
-//! Nothing here happens by itself. An operator has to read the result of [`inspect`] and decide.
+//! Nothing here happens by itself. An operator has to read the result of [`inspect()`] and decide.
 //!
 //! The new cluster has only that member, with its old id. It keeps the member's whole log, including the end
 //! that was never known to be committed: the lost members may have acknowledged it. If they had acknowledged
@@ -183,10 +183,10 @@ pub fn inspect<S: StateMachine>(
     with_directory(dir, |disk| inspect_on(disk, dir, open))
 }
 
-/// Like [`inspect`], for the application's own disk. `dir` only appears in errors.
+/// Like [`inspect()`], for the application's own disk. `dir` only appears in errors.
 ///
 /// # Errors
-/// As [`inspect`].
+/// As [`inspect()`].
 pub fn inspect_on<S: StateMachine>(
     disk: Arc<dyn Disk>,
     dir: &Path,
@@ -195,11 +195,11 @@ pub fn inspect_on<S: StateMachine>(
     examine(&disk, dir, open).map(|examined| examined.remains)
 }
 
-/// Like [`inspect`], and also checks the state machine as a recovery does: no unfinished repair may be recorded, and
+/// Like [`inspect()`], and also checks the state machine as a recovery does: no unfinished repair may be recorded, and
 /// a whole [snapshot](StateMachine::snapshot) must be readable. `open` should verify whatever a snapshot does not read.
 ///
 /// # Errors
-/// As [`inspect`]. [`StartError::Machine`] with a [`Damage`](quorate_base::Damage) if the state machine is damaged.
+/// As [`inspect()`]. [`StartError::Machine`] with a [`Damage`](quorate_base::Damage) if the state machine is damaged.
 pub fn verify<S: StateMachine>(
     dir: &Path,
     open: impl FnOnce(Arc<dyn Disk>) -> io::Result<S>,
