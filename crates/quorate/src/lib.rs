@@ -182,6 +182,27 @@ pub use quorate_node::supervisor::Remedy;
 pub use quorate_raft::{Priority, Promote};
 
 /// TLS, for the connections between members and for other connections of a program.
+///
+/// A member that speaks both TLS and plain TCP to its peers:
+///
+/// ```no_run
+/// # fn build() -> Result<(), Box<dyn std::error::Error>> {
+/// use std::{net::TcpListener, sync::Arc, time::Duration};
+/// use quorate::tls::{Tls, TlsOptions, TlsTransport};
+///
+/// let tls = Tls::new(TlsOptions {
+///     identity: Some(("n1.crt".into(), "n1.key".into())),
+///     authorities: Some("ca.crt".into()),
+///     ..TlsOptions::default()
+/// })?;
+/// let listener = TcpListener::bind("10.0.0.1:7000")?;
+/// let transport = TlsTransport::new(vec![listener], Vec::new(), Arc::new(tls), Duration::from_secs(3))?;
+/// let builder = quorate::Builder::new(quorate::NodeId(1), 42, "data/n1")
+///     .member(quorate::NodeId(1), "https://10.0.0.1:7000")
+///     .transport(Arc::new(transport));
+/// # Ok(())
+/// # }
+/// ```
 #[cfg(feature = "tls")]
 pub mod tls {
     pub use quorate_net::tls::{

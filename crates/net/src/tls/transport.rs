@@ -22,25 +22,6 @@ const OUTGOING_DEAD_AFTER: Duration = Duration::from_secs(3);
 /// A [`Transport`] over TLS. `Builder::tls` makes one. This type is for programs that
 /// need more: [`new`](TlsTransport::new) also speaks plain TCP, so that a running cluster can change to TLS
 /// member by member. Members that are reached over TLS then have addresses like `https://10.0.0.1:7000`.
-///
-/// ```no_run
-/// # fn build() -> Result<(), Box<dyn std::error::Error>> {
-/// use std::{net::TcpListener, sync::Arc, time::Duration};
-/// use quorate::tls::{Tls, TlsOptions, TlsTransport};
-///
-/// let tls = Tls::new(TlsOptions {
-///     identity: Some(("n1.crt".into(), "n1.key".into())),
-///     authorities: Some("ca.crt".into()),
-///     ..TlsOptions::default()
-/// })?;
-/// let listener = TcpListener::bind("10.0.0.1:7000")?;
-/// let transport = TlsTransport::new(vec![listener], Vec::new(), Arc::new(tls), Duration::from_secs(3))?;
-/// let builder = quorate::Builder::new(quorate::NodeId(1), 42, "data/n1")
-///     .member(quorate::NodeId(1), "https://10.0.0.1:7000")
-///     .transport(Arc::new(transport));
-/// # Ok(())
-/// # }
-/// ```
 #[derive(Debug)]
 pub struct TlsTransport {
     secure: TcpTransport,
