@@ -29,6 +29,25 @@ impl ReadView {
         Ok(leases)
     }
 
+    /// The first `limit` keys of a lease, in order. They end early once they exceed `max_bytes`.
+    pub fn first_lease_keys(&self, id: i64, limit: usize, max_bytes: usize) -> Result<Vec<Bytes>, Error> {
+        let (mut keys, mut bytes) = (Vec::new(), 0);
+        for row in self
+            .reader()
+            .layers
+            .range::<Attached>(&Attached::bounds(id, Bytes::new()))?
+            .take(limit)
+        {
+            let (_, key) = row?.key;
+            bytes += key.len();
+            keys.push(key);
+            if bytes > max_bytes {
+                break;
+            }
+        }
+        Ok(keys)
+    }
+
     /// Up to `limit` pairs of a lease's ID and one of its keys, in order from `from` on, and the pair at which the
     /// next page begins.
     pub fn leased_keys(

@@ -153,9 +153,9 @@ impl Etcd {
             permit.store().sync().await?;
             let found = permit.read(true, Rows::OnDisk, move |kv, who| {
                 kv.check_lease_keys(who, Access::Read, id)?;
-                let (page, next) = kv.read_view().leased_keys((id, Bytes::new()), FEW_KEYS)?;
-                let own = page.into_iter().chain(next).filter(|(lease, _)| *lease == id);
-                let mut keys = Vec::from_iter(own.map(|(_, key)| key));
+                let mut keys = kv
+                    .read_view()
+                    .first_lease_keys(id, FEW_KEYS + 1, UNACCOUNTED_BYTES)?;
                 let is_complete =
                     keys.len() <= FEW_KEYS && keys.iter().map(Bytes::len).sum::<usize>() <= UNACCOUNTED_BYTES;
                 keys.truncate(if is_complete { FEW_KEYS } else { 1 });
