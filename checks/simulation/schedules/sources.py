@@ -27,7 +27,15 @@ MODULES = [
 # What those files import from their surroundings.
 STAND_INS = r"\b(?:quorate_env|quorate|quorate_dir::lock|quorate_node::\w+|tokio::(?:runtime|task)|crate::(?:error|status))::|\bcrate::(?=Error|is_simulated)"
 # Thresholds that `Options` does not set, and that a store of a few hundred keys would never reach.
-CONSTANTS = [("store/view/count.rs", "SPAN_ROWS", 8), ("rules/range.rs", "SHARE", 32), ("store/reserve.rs", "STEP", 32 << 10)]
+CONSTANTS = [
+    ("store/view/count.rs", "SPAN_ROWS", 8),
+    ("store/vacancies.rs", "MIN_ROWS", 1),
+    ("store/vacancies.rs", "MAX_ROWS", 8),
+    ("store/vacancies.rs", "CREATED_BYTES", 2000),
+    ("rules/select.rs", "COUNTED_ROWS", 2),
+    ("rules/range.rs", "SHARE", 32),
+    ("store/reserve.rs", "STEP", 32 << 10),
+]
 LAYERS = {"buffered": "Buffered", "backend": "Backend", "checked": "ChecksummedFile"}
 # Ways to reach a primitive that the substitution does not handle.
 ESCAPES = r"\b(?:std|core)(?:::\{[^;]*\b(?:sync|thread|time)\b|::\*|\s+as\b)|\b(?:parking_lot|crossbeam\w*|once_cell|arc_swap)::"
@@ -84,7 +92,6 @@ def instrument(tree: Path) -> None:
     kv = tree / "crates/kv/src"
     for file, name, value in CONSTANTS:
         replace(kv / file, rf"(const {name}: \w+ = ).*;", rf"\g<1>{value};")
-    replace(kv / "rules/select.rs", r"only_counted == QUICK_ROWS", r"\g<0>.min(2)")
     for module, name in LAYERS.items():
         replace(kv / f"store/{module}.rs", r"pub\((?:crate|super)\) (?!use)", "pub ")
         replace(kv / "store/mod.rs", rf"^.*\bmod {module};", f"pub mod {module};")

@@ -22,5 +22,6 @@ mod rules;
 mod space;
 mod streamed;
 mod support;
+mod vacancies;
 mod watch;
 mod zookeeper;

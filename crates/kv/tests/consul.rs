@@ -280,3 +280,42 @@ fn the_work_of_one_entry_is_limited() {
         Outcome::HoldsTooMuch
     );
 }
+
+/// Lists and counts the rows with a prefix at a revision.
+fn rows_at(kv: &Kv, prefix: &str, revision: i64) -> Vec<quorate_kv::KeyValue> {
+    let mut request = RangeRequest {
+        key: text(prefix),
+        range_end: format!("{}0", prefix.trim_end_matches('/')).into(),
+        revision,
+        ..RangeRequest::default()
+    };
+    let rows = kv.range(&request).unwrap().kvs;
+    request.count_only = true;
+    assert_eq!(kv.range(&request).unwrap().count, rows.len() as i64);
+    rows
+}
+
+#[test]
+fn a_list_at_an_earlier_revision_does_not_rely_on_consecutive_versions() {
+    // The marker of the reservation begins with a high version, here after a deletion.
+    let mut kv = open();
+    support::apply(
+        &mut kv,
+        &quorate_kv::Command::Put(support::put("__quorate/", "v")),
+    )
+    .unwrap();
+    let delete = quorate_kv::DeleteRangeRequest {
+        key: text("__quorate/"),
+        ..Default::default()
+    };
+    support::apply(&mut kv, &quorate_kv::Command::DeleteRange(delete)).unwrap();
+    let deleted = kv.revision();
+    write(&mut kv, [set("k", "first")]).unwrap();
+    assert_eq!(rows_at(&kv, "__quorate/", deleted), []);
+
+    // A key that one transaction deletes and sets has version 1 twice in a row.
+    let (revision, before) = (kv.revision(), rows_at(&kv, "__quorate/consul/kv/", 0));
+    write(&mut kv, [Op::new(Verb::Delete, text("k")), set("k", "second")]).unwrap();
+    assert_eq!(before.len(), 1);
+    assert_eq!(rows_at(&kv, "__quorate/consul/kv/", revision), before);
+}

@@ -39,9 +39,10 @@ fn counts_match_a_model_at_every_stage_of_a_flush() {
     let mut below = |limit: u64| random.below(limit);
     let mut model: BTreeSet<u64> = (0..KEYS).step_by(2).collect();
     model.iter().for_each(|number| write(&mut kv, *number));
-    let mut job = None;
+    let (mut job, mut past) = (None, Vec::new());
     for round in 0..300 {
         let (old_view, old_revision, old_model) = (kv.read_view(), kv.revision(), model.clone());
+        past.push((old_revision, old_model.clone()));
         for _ in 0..60 {
             // Some keys are created and deleted many times between two flushes.
             let number = if below(2) == 0 {
@@ -96,7 +97,9 @@ fn counts_match_a_model_at_every_stage_of_a_flush() {
             );
         };
         check(old_view.range(&request), &old_model);
-        for (revision, model) in [(0, &model), (old_revision, &old_model)] {
+        past.retain(|(revision, _)| *revision >= kv.compacted_revision());
+        let (earlier, earlier_model) = &past[below(past.len() as u64) as usize];
+        for (revision, model) in [(0, &model), (old_revision, &old_model), (*earlier, earlier_model)] {
             request.revision = revision;
             check(kv.range(&request), model);
             check(kv.read_view_for(&request).unwrap().range(&request), model);
@@ -128,4 +131,14 @@ fn only_the_first_count_reads_the_whole_range() {
         .for_each(|number| write(&mut kv, number));
     let later = reads(&mut kv, count(5000, 95_000), 45_900);
     assert!(later * 10 < first, "{first} reads, then {later}");
+
+    // Updates change no count, so a count at a revision before them uses the same spans.
+    let revision = kv.revision();
+    (0..100_000).step_by(2).for_each(|number| write(&mut kv, number));
+    let request = RangeRequest {
+        revision,
+        ..count(5000, 95_000)
+    };
+    let earlier = reads(&mut kv, request, 45_900);
+    assert!(earlier * 10 < first, "{first} reads, then {earlier}");
 }

@@ -468,12 +468,17 @@ fn the_end_of_a_large_consul_session_takes_little_memory() {
         })
         .unwrap()
     };
-    // Later sessions find delays that exist, that have ended, and none.
+    // Later sessions find delays that exist, that have ended, and none. The last one creates delays among many that have ended.
     let mut elapsed_delay = 0;
-    for (round, behavior) in [(1, Release), (2, Delete), (3, Release)] {
+    for (round, behavior, count, step) in [
+        (1, Release, 200, 2),
+        (2, Delete, 400, 2),
+        (3, Release, 600, 1),
+        (4, Release, 200, 2),
+    ] {
         let id = consul::SessionId(round << 100);
         assert!(pair.apply(proposal(crate::consul::session(id, behavior))));
-        let keys = Vec::from_iter((0..200 * round).map(|n| format!("lock/{n}")));
+        let keys = Vec::from_iter((0..count).map(|n| format!("lock/{n}")));
         let ops = keys.iter().map(|key| crate::consul::lock(key, id)).collect();
         assert!(pair.apply(proposal(consul::Command::Txn { ops, elapsed_delay })));
         let before = pair.memory();
@@ -493,8 +498,9 @@ fn the_end_of_a_large_consul_session_takes_little_memory() {
         }
         assert_eq!(delays.len(), keys.len());
         assert!(pair.apply(proposal(consul::Command::EndDelays(
-            delays.into_iter().step_by(2).collect()
+            delays.into_iter().step_by(step).collect()
         ))));
+        assert!(rows(&pair.small, 0) == rows(&pair.large, 0));
     }
     let [sampled, exact] = [&pair.small, &pair.large].map(|kv| kv.written_bytes(Keyspace::Consul));
     assert!(sampled.abs_diff(exact) < exact / 100, "{sampled} for {exact}");

@@ -185,7 +185,7 @@ impl Reader<'_> {
     /// The revision of the last change of a row up to `revision`, and what it put.
     fn row_at(&self, row: &Bytes, revision: i64) -> Result<Option<(i64, Option<Version>)>, Error> {
         let latest = self.layers.get::<Keys>(row)?.filter(|_| self.hides_reserved);
-        let change = self.last_change(latest.map(|latest| latest.at), (revision, u32::MAX), &mut 0)?;
+        let change = self.last_change(latest.map(|latest| latest.at), (revision, u32::MAX))?;
         Ok(change.map(|(at, change)| (at.0, change.put)))
     }
 

@@ -263,7 +263,7 @@ impl<'a> Writes<'a> {
         if self.sub > 0 { self.main } else { self.main - 1 }
     }
 
-    fn reader(&self) -> Reader<'_> {
+    pub(super) fn reader(&self) -> Reader<'_> {
         Reader {
             latest: self.revision(),
             ..self.kv.reader()
@@ -434,6 +434,9 @@ impl<'a> Writes<'a> {
             put.clone(),
             prev_kv,
         )));
+        if put.is_some() && latest.as_ref().is_none_or(Latest::is_tombstone) {
+            self.kv.store.vacancies().create(&key, place);
+        }
         self.kv.store.active_mut().put_change(place, key, put, latest);
         Ok(())
     }

@@ -159,7 +159,9 @@ impl Writes<'_> {
             BATCH_KEYS
         };
         let (mut keys, mut bytes, mut next) = (Vec::new(), 0, None);
-        scope.scan(self.kv.store.layers(), from, |key, lease| {
+        let reader = self.reader();
+        let moment = reader.moment((reader.latest, u32::MAX));
+        scope.scan(reader.layers, from, Some(moment), |key, lease| {
             if lease.is_none() {
                 return ControlFlow::Continue(());
             }
@@ -237,6 +239,7 @@ impl Writes<'_> {
         scope.scan(
             extended.map_or(layers, |last| last.below),
             Some(&from),
+            None,
             |key, lease| {
                 if rest.as_ref().is_some_and(|rest| rest[..] <= *key) {
                     return ControlFlow::Break(());
@@ -417,6 +420,8 @@ impl Writes<'_> {
         // It counts as much as any large command, so that the backlog limits the number of records.
         let min_bytes = self.large_bytes();
         let (kind, end) = (RunKind::Cascade(cascade), Bytes::new());
+        // The end of a Consul session creates the rows of its lock-delays.
+        self.kv.store.vacancies().create_unknown((self.main, u32::MAX));
         let table = self.kv.store.active_mut();
         table.note_deleted(self.main, deleted);
         table.seal(

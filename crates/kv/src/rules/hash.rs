@@ -193,7 +193,7 @@ fn current_without_pieces(
             // Most rows are the latest of their keys, and need not be read again.
             let superseded = latest != Some(row.key)
                 && reader
-                    .last_change(latest, (compacted, u32::MAX), &mut 0)?
+                    .last_change(latest, (compacted, u32::MAX))?
                     .is_none_or(|(place, _)| place > row.key);
             if superseded {
                 continue;

@@ -118,12 +118,12 @@ impl Entry {
     /// The memory that a key takes beyond its bytes, with the allocator's overhead.
     pub(crate) const OVERHEAD: usize = size_of::<Entry>() + 24;
 
-    pub(crate) fn new(key: &[u8], row: &Summary, value: Option<Bytes>) -> Entry {
+    pub(crate) fn new(key: Bytes, row: &Summary, value: Option<Bytes>) -> Entry {
         Entry {
             sub: row.at.1,
             has_value: value.is_some(),
             kv: KeyValue {
-                key: Bytes::copy_from_slice(key),
+                key,
                 create_revision: row.create,
                 mod_revision: row.at.0,
                 version: row.version,
@@ -326,7 +326,7 @@ impl List {
                 at: change.links.before.expect("the key existed"),
                 ..Summary::default()
             };
-            let entry = Entry::new(&change.key, &before, None);
+            let entry = Entry::new(Bytes::copy_from_slice(&change.key), &before, None);
             bytes += entry.bytes();
             entries.push(entry);
             subs.start += 1;
@@ -354,7 +354,7 @@ fn select_attached(
             break;
         }
         bytes += Entry::OVERHEAD + key.len();
-        entries.push(Entry::new(&key, &Summary::default(), None));
+        entries.push(Entry::new(key, &Summary::default(), None));
     }
     Ok(entries)
 }

@@ -13,8 +13,8 @@ use crate::types::{RangeRequest, RangeResponse};
 /// The counts of this many lists are kept. A further list replaces the one read least recently, and the next
 /// page of that one is counted.
 const MOST: usize = 64;
-/// Ranges with longer keys are counted for each page.
-const MAX_KEY: usize = 1024;
+/// The keys of all these lists take at most this many bytes.
+const MAX_BYTES: usize = 1 << 20;
 
 /// How many keys are left of the lists that clients read. Clones share it.
 #[derive(Clone, Debug, Default)]
@@ -58,7 +58,7 @@ impl Paging {
 
     /// Notes that the range has `count` keys after `last`, with which the response to `request` ended.
     pub(crate) fn keep_rest(&self, reader: Reader<'_>, request: &RangeRequest, last: &[u8], count: i64) {
-        if !is_page(request) || last.len().max(request.range_end.len()) > MAX_KEY {
+        if !is_page(request) || last.len() + request.range_end.len() >= MAX_BYTES / 4 {
             return;
         }
         let revision = reader.bound(request).0;
@@ -74,6 +74,11 @@ impl Paging {
         all.retain(|other| !other.is_of(revision, request) && *other != rest);
         all.truncate(MOST - 1);
         all.push_front(rest);
+        let mut bytes = 0;
+        all.retain(|rest| {
+            bytes += rest.key.len() + rest.range_end.len();
+            bytes <= MAX_BYTES
+        });
     }
 }
 

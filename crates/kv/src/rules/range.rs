@@ -13,8 +13,8 @@ use crate::reserved;
 use crate::rules::list::{List, ListError, Work};
 use crate::store::chain::Place;
 use crate::store::meta::Meta;
-use crate::store::row::{Attached, Change, Changes, Keys, Latest, Summary, Version};
-use crate::store::view::{Bounds, Found, Layers, ReadError};
+use crate::store::row::{Attached, Change, Changes, Head, Keys, Latest, Summary, Version};
+use crate::store::view::{Bounds, Found, Layers, Moment, ReadError};
 use crate::types::{Event, EventKind, KeyValue, RangeRequest, RangeResponse};
 
 /// Runs the parts of a long read. This crate starts no threads, so the caller brings them.
@@ -116,18 +116,41 @@ impl<'a> Reader<'a> {
         Ok([first?, second?].into_iter().flatten().flatten())
     }
 
-    /// Visits the rows of those parts, like [`Layers::scan_keys`].
-    pub(crate) fn scan(
+    /// The state after the change `bound`, for a scan of these layers.
+    pub(crate) fn moment(&self, bound: Place) -> Moment {
+        Moment {
+            bound,
+            latest: self.latest,
+            compacted: self.horizons().newest(),
+        }
+    }
+
+    /// A reader of the same state at `bound` that [may lack later changes](Layers::as_of).
+    pub(crate) fn as_of(self, bound: Place) -> Reader<'a> {
+        let layers = self.layers.as_of(bound);
+        let is_complete = std::ptr::eq(layers.active, self.layers.active);
+        // Without a later bulk delete, the layers may also lack the rest of the bound's revision.
+        let latest = if is_complete { self.latest } else { bound.0 - 1 };
+        Reader {
+            layers,
+            latest,
+            ..self
+        }
+    }
+
+    /// Visits the rows of those parts, like [`Layers::scan_existing`].
+    pub(crate) fn scan<E: From<ReadError>>(
         &self,
         key: &Bytes,
         range_end: &Bytes,
-        mut visit: impl FnMut(&[u8], Summary) -> Result<ControlFlow<()>, ListError>,
-    ) -> Result<(), ListError> {
+        bound: Place,
+        mut visit: impl FnMut(&[u8], Summary) -> Result<ControlFlow<()>, E>,
+    ) -> Result<(), E> {
         let mut flow = ControlFlow::Continue(());
         for part in self.parts(key, range_end).iter().flatten() {
             if flow.is_continue() {
-                self.layers
-                    .scan_keys(part, |key, row| visit(key, row).inspect(|next| flow = *next))?;
+                let visit = |key: &[u8], row| visit(key, row).inspect(|next| flow = *next);
+                self.layers.scan_existing(part, self.moment(bound), visit)?;
             }
         }
         Ok(())
@@ -180,12 +203,11 @@ impl<'a> Reader<'a> {
         if interval::is_empty(&request.key, &request.range_end) {
             return Ok(page);
         }
-        let layers = self.layers.as_of((revision, u32::MAX));
-        let reader = Reader { layers, ..*self };
+        let reader = self.as_of((revision, u32::MAX));
         for row in reader.rows(&request.key, &request.range_end)? {
             let row = row?;
             let latest = row.value()?.at;
-            let change = reader.last_change(Some(latest), (revision, u32::MAX), &mut 0)?;
+            let change = reader.last_change(Some(latest), (revision, u32::MAX))?;
             let Some((
                 _,
                 Change {
@@ -287,27 +309,28 @@ impl<'a> Reader<'a> {
             let (first, last) = (near[0].0, near[near.len() - 1].0);
             let mut rest = near;
             if near.len() == READ_TOGETHER && last.0 - first.0 <= MAX_PASSED * READ_TOGETHER as i64 {
-                let rows = self
-                    .layers
-                    .range::<Changes>(&(Bound::Included(first), Bound::Included(last)))?;
                 // A revision may have many changes, so the scan ends as soon as look-ups would have been cheaper.
-                let mut credit = 4 * LOOKUP_BYTES;
-                for row in rows {
-                    let row = row?;
-                    if let Some(((place, _), after)) = rest.split_first()
-                        && *place == row.key
-                        && let Some(version) = row.put()?
+                let (mut credit, mut is_too_large) = (4 * LOOKUP_BYTES, false);
+                self.layers.scan_puts((first, last), |place, bytes_read, put| {
+                    if let Some(((wanted, _), after)) = rest.split_first()
+                        && *wanted == place
+                        && let Some(version) = put()?
                     {
                         if !fits(&version) {
-                            return Ok(None);
+                            is_too_large = true;
+                            return Ok(ControlFlow::Break(()));
                         }
                         versions.push(version);
                         (rest, credit) = (after, credit + LOOKUP_BYTES);
-                    } else if let Some(left) = credit.checked_sub(row.bytes_read().max(MIN_ROW_BYTES)) {
+                    } else if let Some(left) = credit.checked_sub(bytes_read.max(MIN_ROW_BYTES)) {
                         credit = left;
                     } else {
-                        break;
+                        return Ok(ControlFlow::Break(()));
                     }
+                    Ok(ControlFlow::Continue(()))
+                })?;
+                if is_too_large {
+                    return Ok(None);
                 }
             }
             for (place, _) in rest {
@@ -337,7 +360,7 @@ impl<'a> Reader<'a> {
     }
 
     fn put_at(&self, from: Option<Place>, key: &Bytes, revision: i64) -> Result<Option<KeyValue>, ReadError> {
-        let change = self.last_change(from, (revision, u32::MAX), &mut 0)?;
+        let change = self.last_change(from, (revision, u32::MAX))?;
         let put = change.and_then(|(_, change)| change.put);
         Ok(put.map(|put| put.with_key(key.clone())))
     }
@@ -354,30 +377,46 @@ impl<'a> Reader<'a> {
     }
 
     /// Walks back the chain from `next` to the last change not after `bound`, which is at an uncompacted
-    /// revision. `None` if there was none, or if it was a deletion that compaction has removed. `visited`
-    /// counts the changes read.
+    /// revision. `None` if there was none, or if it was a deletion that compaction has removed.
     pub(crate) fn last_change(
+        &self,
+        next: Option<Place>,
+        bound: Place,
+    ) -> Result<Option<(Place, Change)>, ReadError> {
+        let Some(place) = self.walk_back(next, bound, |_| {})? else {
+            return Ok(None);
+        };
+        let change = self.unless_compacted(place, self.layers.get::<Changes>(&place)?)?;
+        Ok(change.map(|change| (place, change)))
+    }
+
+    /// The place that [`last_change`](Reader::last_change) reads. `passed` gets each later change on the way, and last
+    /// the one that follows that place directly.
+    pub(crate) fn walk_back(
         &self,
         mut next: Option<Place>,
         bound: Place,
-        visited: &mut usize,
-    ) -> Result<Option<(Place, Change)>, ReadError> {
-        while let Some(place) = next {
-            *visited += 1;
-            let Some(change) = self.layers.get::<Changes>(&place)? else {
-                // Compaction keeps every change after the compacted revision. Before it, only superseded
-                // changes and deletions are removed.
-                if place.0 >= self.horizons().newest() {
-                    return Err(self.layers.view.lacks_change(place));
-                }
-                return Ok(None);
-            };
-            if place <= bound {
-                return Ok(Some((place, change)));
-            }
-            next = change.links.towards(bound);
+        mut passed: impl FnMut(Summary),
+    ) -> Result<Option<Place>, ReadError> {
+        while let Some(place) = next.filter(|place| *place > bound) {
+            let head = self.head(place)?;
+            head.iter().for_each(|head| passed(head.row));
+            next = head.and_then(|head| head.links.towards(bound));
         }
-        Ok(None)
+        Ok(next)
+    }
+
+    /// The change that a link names, unless compaction has removed it.
+    pub(crate) fn head(&self, place: Place) -> Result<Option<Head>, ReadError> {
+        self.unless_compacted(place, self.layers.head(&place)?)
+    }
+
+    /// Compaction keeps every change after the compacted revision. Before it, only superseded changes and deletions are removed.
+    fn unless_compacted<T>(&self, place: Place, change: Option<T>) -> Result<Option<T>, ReadError> {
+        if change.is_none() && place.0 >= self.horizons().newest() {
+            return Err(self.layers.view.lacks_change(place));
+        }
+        Ok(change)
     }
 }
 

@@ -10,11 +10,14 @@ use std::ops::ControlFlow::{Break, Continue};
 use bytes::Bytes;
 
 use crate::ranges::interval;
-use crate::rules::list::{Entry, ListError, QUICK_ROWS, Work};
+use crate::rules::list::{Entry, ListError, Work};
 use crate::rules::range::{Reader, VALUE_ROWS, has_filter};
 use crate::store::chain::Place;
 use crate::store::row::Summary;
 use crate::types::{KeyValue, RangeRequest, SortOrder, SortTarget};
+
+/// After counting this many rows one by one, a scan leaves the rest to [`Layers::count_keys`](crate::store::view::Layers::count_keys).
+const COUNTED_ROWS: usize = 128;
 
 /// The progress of a range request.
 #[derive(Clone, Debug)]
@@ -33,6 +36,14 @@ pub(crate) struct Selection {
     pub(crate) is_done: bool,
     pub(crate) count: i64,
     pub(crate) more: bool,
+}
+
+/// The fields of a key's earlier version that a read needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Detail {
+    /// Only its revisions, which the next version usually has too. That saves a look-up.
+    Revisions,
+    All,
 }
 
 /// The fields by which a key is sorted.
@@ -60,6 +71,17 @@ impl Selection {
         !self.request.count_only && !is_in_key_order(&self.request)
     }
 
+    /// `List::next` fills in the version and the lease when it reads a value. A keys-only list skips that step, and so does one
+    /// that has read its values to sort them.
+    fn detail(&self) -> Detail {
+        let is_sorted_by_more = matches!(self.request.sort_target, SortTarget::Value | SortTarget::Version);
+        if self.request.keys_only || is_sorted_by_more {
+            Detail::All
+        } else {
+            Detail::Revisions
+        }
+    }
+
     /// Selects the next keys, up to about `max_bytes`.
     pub(crate) fn next(
         &mut self,
@@ -67,8 +89,7 @@ impl Selection {
         work: &mut Work,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ListError> {
-        let layers = reader.layers.as_of(self.bound);
-        let reader = Reader { layers, ..reader };
+        let reader = reader.as_of(self.bound);
         if self.is_sorted() {
             self.next_sorted(reader, work, max_bytes)
         } else {
@@ -83,47 +104,52 @@ impl Selection {
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ListError> {
         let (mut entries, mut bytes, mut resume) = (Vec::new(), 0, None);
-        let (mut only_counted, mut uncounted) = (0, None);
-        reader.scan(&self.request.key, &self.request.range_end, |key, row| {
-            // A short rest is cheaper to scan.
-            if self.more || self.request.count_only {
-                only_counted += 1;
-                if only_counted == QUICK_ROWS && reader.layers.can_count_at(self.bound) {
-                    uncounted = Some(Bytes::copy_from_slice(key));
-                    return Ok(Break(()));
+        let (mut only_counted, mut uncounted, detail) = (0, None, self.detail());
+        reader.scan(
+            &self.request.key,
+            &self.request.range_end,
+            self.bound,
+            |key, row| {
+                // A short rest is cheaper to scan.
+                if self.more || self.request.count_only {
+                    only_counted += 1;
+                    if only_counted == COUNTED_ROWS && reader.layers.can_count() {
+                        uncounted = Some(Bytes::copy_from_slice(key));
+                        return Ok(Break(()));
+                    }
+                    self.count += i64::from(exists(reader, work, row, self.bound)?);
+                    return Ok(Continue(()));
                 }
-                self.count += i64::from(exists(reader, work, row, self.bound)?);
-                return Ok(Continue(()));
-            }
-            let Some(row) = visible(reader, work, row, self.bound)? else {
-                return Ok::<_, ListError>(Continue(()));
-            };
-            if self.left == 0 {
-                self.more = passes(&self.request, &row);
-                if self.more && self.known_count.is_some() {
-                    return Ok(Break(()));
+                let Some(row) = visible(reader, work, row, self.bound, detail)? else {
+                    return Ok::<_, ListError>(Continue(()));
+                };
+                if self.left == 0 {
+                    self.more = passes(&self.request, &row);
+                    if self.more && self.known_count.is_some() {
+                        return Ok(Break(()));
+                    }
+                } else if passes(&self.request, &row) {
+                    if bytes > max_bytes {
+                        resume = Some(Bytes::copy_from_slice(key));
+                        return Ok(Break(()));
+                    }
+                    work.visit(VALUE_ROWS)?;
+                    let entry = Entry::new(Bytes::copy_from_slice(key), &row, None);
+                    bytes += entry.bytes();
+                    entries.push(entry);
+                    self.left -= 1;
                 }
-            } else if passes(&self.request, &row) {
-                if bytes > max_bytes {
-                    resume = Some(Bytes::copy_from_slice(key));
-                    return Ok(Break(()));
-                }
-                work.visit(VALUE_ROWS)?;
-                let entry = Entry::new(key, &row, None);
-                bytes += entry.bytes();
-                entries.push(entry);
-                self.left -= 1;
-            }
-            self.count += 1;
-            Ok(Continue(()))
-        })?;
+                self.count += 1;
+                Ok(Continue(()))
+            },
+        )?;
         for part in uncounted
             .iter()
             .flat_map(|key| reader.parts(key, &self.request.range_end))
             .flatten()
         {
             let exists = |row| exists(reader, work, row, self.bound);
-            self.count += reader.layers.count_keys(&part, exists)?;
+            self.count += reader.layers.count_keys(&part, self.bound, exists)?;
         }
         match resume {
             Some(key) => self.request.key = key,
@@ -138,7 +164,7 @@ impl Selection {
         work: &mut Work,
         max_bytes: usize,
     ) -> Result<Vec<Entry>, ListError> {
-        let (request, limit) = (&self.request, limit(&self.request));
+        let (request, limit, detail) = (&self.request, limit(&self.request), self.detail());
         // With a target but no order, etcd sorts only the keys up to the first one beyond the limit. Paging
         // clients see that, so this does the same.
         let max_candidates = if request.sort_order == SortOrder::None && !has_filter(request) {
@@ -154,8 +180,8 @@ impl Selection {
             cutoff: None,
         };
         let (mut count, mut candidates, mut total_bytes) = (0, 0, 0);
-        reader.scan(&request.key, &request.range_end, |key, row| {
-            let Some(row) = visible(reader, work, row, self.bound)? else {
+        reader.scan(&request.key, &request.range_end, self.bound, |key, row| {
+            let Some(row) = visible(reader, work, row, self.bound, detail)? else {
                 return Ok(Continue(()));
             };
             count += 1;
@@ -181,7 +207,7 @@ impl Selection {
             if self.last.as_ref().is_none_or(|last| order(last).is_gt())
                 && best.cutoff.as_ref().is_none_or(|cutoff| order(cutoff).is_lt())
             {
-                best.add(Entry::new(key, &row, value), max_bytes);
+                best.add(Entry::new(Bytes::copy_from_slice(key), &row, value), max_bytes);
             }
             Ok(Continue(()))
         })?;
@@ -266,6 +292,7 @@ fn visible(
     work: &mut Work,
     row: Summary,
     bound: Place,
+    detail: Detail,
 ) -> Result<Option<Summary>, ListError> {
     work.visit(1)?;
     if reader.is_cancelled() {
@@ -277,7 +304,7 @@ fn visible(
     if row.is_first {
         return Ok(None);
     }
-    earlier(reader, work, row.at, bound)
+    earlier(reader, work, row.at, bound, detail)
 }
 
 /// Whether a key existed at `bound`. Its row usually tells, without its earlier versions.
@@ -287,7 +314,7 @@ fn exists(reader: Reader<'_>, work: &mut Work, mut row: Summary, bound: Place) -
     if row.version != 0 && (row.create, u32::MAX) <= bound {
         row.at = bound;
     }
-    Ok(visible(reader, work, row, bound)?.is_some())
+    Ok(visible(reader, work, row, bound, Detail::Revisions)?.is_some())
 }
 
 fn earlier(
@@ -295,21 +322,24 @@ fn earlier(
     work: &mut Work,
     from: Place,
     bound: Place,
+    detail: Detail,
 ) -> Result<Option<Summary>, ListError> {
-    let mut visited = 0;
-    let change = reader.last_change(Some(from), bound, &mut visited)?;
+    let (mut visited, mut next) = (0, Summary::default());
+    let at = reader.walk_back(Some(from), bound, |row| (visited, next) = (visited + 1, row))?;
     work.visit(visited)?;
-    let Some((at, put)) = change.and_then(|(at, change)| Some((at, change.put?))) else {
+    let Some(at) = at else {
         return Ok(None);
     };
-    work.read(put.value.len())?;
-    Ok(Some(Summary {
-        at,
-        create: put.create,
-        version: put.version,
-        lease: put.lease,
-        is_first: false,
-    }))
+    // If the next change updated a key that had been created by then, this one is a put with the same create revision.
+    // The version alone proves nothing: some reserved rows begin above 1, and others restart at 1 without a deletion.
+    if detail == Detail::Revisions && next.version > 1 && next.create <= at.0 {
+        return Ok(Some(Summary { at, ..next }));
+    }
+    work.visit(1)?;
+    Ok(reader
+        .head(at)?
+        .map(|head| head.row)
+        .filter(|row| row.version != 0))
 }
 
 fn limit(request: &RangeRequest) -> usize {

@@ -2,6 +2,8 @@
 //! That gives a [`Plan`] of the operations to execute. The plan is checked against the state, so a
 //! transaction either fails before its first write or succeeds as a whole.
 
+use std::ops::ControlFlow::{Break, Continue};
+
 use bytes::Bytes;
 
 use crate::error::Error;
@@ -9,7 +11,7 @@ use crate::ranges::RangeSet;
 use crate::ranges::interval;
 use crate::rules::list::{ListError, Work};
 use crate::rules::range::Reader;
-use crate::store::row::{Latest, Leases};
+use crate::store::row::{Leases, Summary};
 use crate::types::{
     Compare, CompareOp, CompareTarget, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseOp,
     TxnRequest, TxnResponse,
@@ -149,34 +151,34 @@ impl Reader<'_> {
     fn holds(&self, compare: &Compare) -> Result<bool, Error> {
         if compare.range_end.is_empty() {
             let latest = self.latest(&compare.key)?;
-            return self.holds_for(compare, latest.as_ref());
+            return self.holds_for(compare, latest.as_ref().map(Summary::from));
         }
-        if interval::is_empty(&compare.key, &compare.range_end) {
-            return self.holds_for(compare, None);
+        let mut holds = None;
+        if !interval::is_empty(&compare.key, &compare.range_end) {
+            self.scan(
+                &compare.key,
+                &compare.range_end,
+                (self.latest, u32::MAX),
+                |_, row| {
+                    if self.is_cancelled() {
+                        holds = Some(false);
+                    } else if row.version != 0 {
+                        holds = Some(self.holds_for(compare, Some(row))?);
+                    }
+                    Ok::<_, Error>(if holds == Some(false) {
+                        Break(())
+                    } else {
+                        Continue(())
+                    })
+                },
+            )?;
         }
-        let mut any = false;
-        for row in self.rows(&compare.key, &compare.range_end)? {
-            if self.is_cancelled() {
-                return Ok(false);
-            }
-            let latest = row?.value()?;
-            if latest.is_tombstone() {
-                continue;
-            }
-            any = true;
-            if !self.holds_for(compare, Some(&latest))? {
-                return Ok(false);
-            }
-        }
-        match any {
-            true => Ok(true),
-            false => self.holds_for(compare, None),
-        }
+        holds.map_or_else(|| self.holds_for(compare, None), Ok)
     }
 
     /// Numbers of a missing key compare as 0. No condition on its value holds.
-    fn holds_for(&self, compare: &Compare, latest: Option<&Latest>) -> Result<bool, Error> {
-        let number = |field: fn(&Latest) -> i64, given: i64| latest.map_or(0, field).cmp(&given);
+    fn holds_for(&self, compare: &Compare, latest: Option<Summary>) -> Result<bool, Error> {
+        let number = |field: fn(Summary) -> i64, given: i64| latest.map_or(0, field).cmp(&given);
         let ordering = match &compare.target {
             CompareTarget::Version(given) => number(|latest| latest.version, *given),
             CompareTarget::Create(given) => number(|latest| latest.create, *given),

@@ -18,9 +18,9 @@ use crate::ranges::interval::prefix_end;
 use crate::store::cascade::Cascade;
 use crate::store::chain::Place;
 use crate::store::chunked_map::ChunkedMap;
-use crate::store::row::Attached;
+use crate::store::row::{Attached, Summary};
 use crate::store::table::Table;
-use crate::store::view::{Bounds, Layers, ReadError};
+use crate::store::view::{Bounds, Layers, Moment, ReadError};
 
 /// At first the index has one key in this many rows. The stride doubles whenever the index becomes too large.
 const MIN_STRIDE: usize = 32;
@@ -53,20 +53,27 @@ pub(crate) enum Scope {
 
 impl Scope {
     /// Visits in order the rows that a search for the keys has to pass, from the key `from` or from the beginning.
-    /// `visit` gets the key of each, and its lease or 0 if it is to be deleted.
+    /// `visit` gets the key of each, and its lease or 0 if it is to be deleted. With the `moment` of the layers, tombstones
+    /// may be left out.
     pub(crate) fn scan(
         &self,
         layers: Layers<'_>,
         from: Option<&Bytes>,
+        moment: Option<Moment>,
         mut visit: impl FnMut(&[u8], Option<i64>) -> ControlFlow<()>,
     ) -> Result<(), ReadError> {
         match self {
             Scope::Range { bounds, except } => {
                 let start = from.cloned().map_or_else(|| bounds.0.clone(), Bound::Included);
-                layers.scan_keys(&(start, bounds.1.clone()), |key, row| {
+                let bounds = (start, bounds.1.clone());
+                let visit = |key: &[u8], row: Summary| {
                     let is_deleted = row.version != 0 && !except.contains(key);
                     Ok(visit(key, is_deleted.then_some(row.lease)))
-                })
+                };
+                match moment {
+                    Some(moment) => layers.scan_existing(&bounds, moment, visit),
+                    None => layers.scan_keys(&bounds, visit),
+                }
             }
             Scope::Lease(id) => {
                 let bounds = Attached::bounds(*id, from.cloned().unwrap_or_default());

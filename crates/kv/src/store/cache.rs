@@ -46,8 +46,8 @@ impl Store {
             file.backend.defer()?;
             db.close()?;
             *file = File::over(file.backend.clone(), self.options.cache_bytes)?;
-            let new = View::new(file, &self.flushed)?;
-            new.inherit_counts(view, None);
+            let mut new = View::new(file, &self.flushed)?;
+            new.inherit(view, None);
             *view = Arc::new(new);
             Ok(true)
         });

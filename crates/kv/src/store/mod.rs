@@ -3,7 +3,7 @@
 //!
 //! | | |
 //! | --- | --- |
-//! | rows | their definition in [`row`], [`table`] in memory and its [`chunked_map`], a [`bulk_delete`] or [`cascade`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], [`meta`] about the whole |
+//! | rows | their definition in [`row`], [`table`] in memory and its [`chunked_map`], a [`bulk_delete`] or [`cascade`] in it, [`view`] of the disk and [`old_views`], [`recent`] ones on their way to the table `keys`, long values in [`pieces`], [`chain`] of a key's changes, counts of keys in [`spans`], ranges of tombstones in [`vacancies`], [`meta`] about the whole |
 //! | writing | [`flush`] of a table through a [`table_writer`] and a [`writer`], [`compaction`] of history, [`rewrite`] of the whole file, [`snapshot`] with its rows on the [`wire`] or its [`pin`] of a commit |
 //! | the file | [`file`], redb's [`cache`] and [`buffered`] [`backend`], [`checked`] blocks and their [`layout`], [`reserve`] of disk space, [`write_errors`] |
 //! | damage | the [`first_damage`] in a file, [`scrub`], [`rebuild`] and its [`placeholder`], [`damage_marker`], the [`pages`] and rows that are still [`readable`] |
@@ -42,6 +42,7 @@ pub(crate) mod snapshot;
 mod spans;
 pub(crate) mod table;
 mod table_writer;
+mod vacancies;
 pub(crate) mod view;
 pub(crate) mod wire;
 mod write_errors;
@@ -49,7 +50,7 @@ pub(crate) mod writer;
 
 use std::io;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use quorate_base::disk::is_full;
 use quorate_base::{Disk, Index, Job};
@@ -67,6 +68,7 @@ use rewrite::{AutoRewrite, Requests, Rewrite, SharedRewrite};
 use scrub::{ScrubPosition, Scrubber};
 use snapshot::{Incoming, Sender, Stream};
 use table::Table;
+use vacancies::Vacancies;
 use view::{Layers, View};
 use write_errors::RecordingDisk;
 
@@ -351,6 +353,11 @@ impl Store {
         Arc::make_mut(&mut self.active)
     }
 
+    /// Whoever creates a key must report it here.
+    pub(crate) fn vacancies(&self) -> MutexGuard<'_, Vacancies> {
+        lock(&self.view.vacancies)
+    }
+
     /// The active table as it is now, to read from.
     pub(crate) fn active(&self) -> &Arc<Table> {
         &self.active
@@ -617,8 +624,8 @@ impl Store {
                 is_source: true,
             });
         }
-        let view = View::new(&self.file, &flushed)?;
-        view.inherit_counts(&self.view, self.frozen.as_ref().map(|frozen| &*frozen.table));
+        let mut view = View::new(&self.file, &flushed)?;
+        view.inherit(&self.view, self.frozen.as_ref().map(|frozen| &*frozen.table));
         let view = Arc::new(view);
         self.shared.pins.follow(&self.file, &view);
         self.view = view;

@@ -138,12 +138,19 @@ impl Version {
 
     /// Decodes a version from the rest of `input`.
     pub(crate) fn get_fields(mut input: Reader<&[u8]>) -> Result<Version, DecodeError> {
+        let numbers = Version::get_numbers(&mut input)?;
+        let value = Bytes::copy_from_slice(input.0);
+        Ok(Version { value, ..numbers })
+    }
+
+    /// Decodes the bytes before the value, and leaves the value empty.
+    fn get_numbers(input: &mut Reader<&[u8]>) -> Result<Version, DecodeError> {
         Ok(Version {
             create: input.int("create revision")?,
             modified: input.int("mod revision")?,
             version: input.int("version")?,
             lease: input.int("lease")?,
-            value: Bytes::copy_from_slice(input.0),
+            value: Bytes::new(),
         })
     }
 }
@@ -327,6 +334,23 @@ pub(crate) struct Change {
     pub links: Links,
 }
 
+/// A row of the table `changes` without its key and its value.
+pub(crate) struct Head {
+    /// The key's row in `keys` while this was its latest change.
+    pub row: Summary,
+    pub links: Links,
+}
+
+impl Head {
+    pub(crate) fn new(at: Place, put: Option<&Version>, links: Links) -> Head {
+        let row = Summary {
+            is_first: links.before.is_none(),
+            ..Summary::from(&Latest::of(at, put, Chain::default()))
+        };
+        Head { row, links }
+    }
+}
+
 /// Table `changes`: all changes in order.
 pub(crate) enum Changes {}
 
@@ -430,13 +454,27 @@ impl Change {
         Change::get_put(input)
     }
 
-    fn get_put(mut input: Reader<&[u8]>) -> Result<(Option<Version>, u32), DecodeError> {
-        let mut pieces = 0;
-        if input.0.first() == Some(&0) {
-            input.byte("mark of a long value")?;
-            let (what, value) = ("number of pieces", input.varint("number of pieces")?);
-            pieces = u32::try_from(value).map_err(|_| DecodeError::Undefined { what, value })?;
+    /// Decodes a row without its key and its value.
+    pub(crate) fn decode_head(at: Place, bytes: &[u8]) -> Result<Head, DecodeError> {
+        let mut input = Reader(bytes);
+        input.slice("key")?;
+        let links = Links::get(&mut input)?;
+        Change::get_pieces(&mut input)?;
+        let put = (!input.0.is_empty()).then(|| Version::get_numbers(&mut input));
+        Ok(Head::new(at, put.transpose()?.as_ref(), links))
+    }
+
+    fn get_pieces(input: &mut Reader<&[u8]>) -> Result<u32, DecodeError> {
+        if input.0.first() != Some(&0) {
+            return Ok(0);
         }
+        input.byte("mark of a long value")?;
+        let (what, value) = ("number of pieces", input.varint("number of pieces")?);
+        u32::try_from(value).map_err(|_| DecodeError::Undefined { what, value })
+    }
+
+    fn get_put(mut input: Reader<&[u8]>) -> Result<(Option<Version>, u32), DecodeError> {
+        let pieces = Change::get_pieces(&mut input)?;
         let put = match input.0.is_empty() {
             true => None,
             false => Some(Version::get_fields(input)?),

@@ -7,6 +7,7 @@ mod cascaded;
 mod changes;
 mod count;
 mod deleted;
+mod existing;
 mod keys;
 mod scan;
 
@@ -14,7 +15,7 @@ use std::cmp::Ordering;
 use std::fmt;
 use std::io;
 use std::iter::Peekable;
-use std::ops::Bound;
+use std::ops::{Bound, ControlFlow};
 use std::sync::{Arc, Mutex};
 
 use bytes::{Bytes, BytesMut};
@@ -32,11 +33,13 @@ use crate::store::meta::Flushed;
 use crate::store::pages::scan::Committed;
 use crate::store::pieces::{self, Pieces};
 use crate::store::recent::{self, Recent};
-use crate::store::row::{Attached, Change, Changes, Keys, Leases, OnDisk, Row, Summary, Version};
+use crate::store::row::{Attached, Change, Changes, Head, Keys, Leases, OnDisk, Row, Summary, Version};
 use crate::store::spans::Spans;
 use crate::store::table::Table;
+use crate::store::vacancies::Vacancies;
 use deleted::Tombstones;
 pub(crate) use deleted::{Boxed, Deleted, DerivedRows};
+pub(crate) use existing::Moment;
 
 /// Why the store could not be read. If the cause is damage, the view has [recorded](FirstDamage) it.
 #[derive(Debug, Error)]
@@ -82,7 +85,9 @@ pub(crate) struct View {
     committed: Option<Committed>,
     /// No change on disk is later.
     revision: i64,
+    /// The numbers of keys that exist on disk.
     spans: Mutex<Spans>,
+    pub(super) vacancies: Arc<Mutex<Vacancies>>,
     damage: FirstDamage,
     /// Shared with [`OldViews`](super::old_views::OldViews). It comes last, so that it is dropped after the tables.
     pub(super) txn: Arc<ReadTransaction>,
@@ -116,6 +121,7 @@ impl View {
             committed: Committed::last(&file.db, &file.backend)?,
             revision: flushed.meta.revision,
             spans: Mutex::default(),
+            vacancies: Arc::default(),
             damage,
             txn: Arc::new(txn),
         })
@@ -166,6 +172,49 @@ impl View {
             after,
             view: self,
         })
+    }
+
+    /// Visits the encoded rows in a range of a table. This is about twice as fast as [`range_raw`](View::range_raw), whose
+    /// items are large, and which has to copy each key to check the order.
+    #[inline]
+    fn visit_raw<R: Row, E: From<ReadError>>(
+        &self,
+        bounds: Bounds<&[u8]>,
+        mut visit: impl FnMut(&[u8], &[u8]) -> Result<ControlFlow<()>, E>,
+    ) -> Result<ControlFlow<()>, E> {
+        let mut rows = self.call(|| self.table::<R>().range(bounds))?;
+        // The previous row is kept alive, to check the order without copying its key.
+        let (mut slot, mut previous) = (&mut None, &mut None);
+        loop {
+            let (rows, current) = (&mut rows, &mut *slot);
+            let row = self.call(move || {
+                *current = rows.next();
+                match current.take_if(|row| row.is_err()) {
+                    Some(failed) => failed.map(|_| None),
+                    None => Ok(bytes_of(current)),
+                }
+            });
+            let Some((key, value)) = row? else {
+                return Ok(ControlFlow::Continue(()));
+            };
+            let after = bytes_of(previous).map_or(bounds.0, |(key, _)| Bound::Excluded(key));
+            self.check_order(after, key)?;
+            if visit(key, value)?.is_break() {
+                return Ok(ControlFlow::Break(()));
+            }
+            std::mem::swap(&mut slot, &mut previous);
+        }
+    }
+
+    /// A misplaced page has keys out of order. A snapshot or list that resumes at such a key would never end.
+    #[inline]
+    fn check_order(&self, after: Bound<&[u8]>, key: &[u8]) -> Result<(), ReadError> {
+        match after {
+            Bound::Included(first) if key < first => {}
+            Bound::Excluded(last) if key <= last => {}
+            _ => return Ok(()),
+        }
+        Err(self.inconsistent("the rows of a table are out of order"))
     }
 
     /// See [`Recent::memory`].
@@ -272,6 +321,13 @@ fn check_bounds(raw: &Raw<'_>) {
     let _ = raw.value();
 }
 
+/// The key and the value of a row that redb has returned.
+#[inline]
+fn bytes_of<'a>(row: &'a Option<redb::Result<(Raw<'_>, Raw<'_>)>>) -> Option<(&'a [u8], &'a [u8])> {
+    let (key, value) = row.as_ref()?.as_ref().ok()?;
+    Some((key.value(), value.value()))
+}
+
 /// The encoded rows in a range of a table.
 struct RawRange<'a> {
     rows: redb::Range<'a, &'static [u8], &'static [u8]>,
@@ -281,14 +337,13 @@ struct RawRange<'a> {
 }
 
 impl RawRange<'_> {
-    /// A misplaced page has keys out of order. A snapshot or list that resumes at such a key would never end.
     #[inline]
     fn advance(&mut self, key: &[u8]) -> Result<(), ReadError> {
+        self.view
+            .check_order(self.after.as_ref().map(Vec::as_slice), key)?;
         let mut last = match std::mem::replace(&mut self.after, Bound::Unbounded) {
             Bound::Unbounded => Vec::new(),
-            Bound::Included(first) if *first <= *key => first,
-            Bound::Excluded(last) if *last < *key => last,
-            _ => return Err(self.view.inconsistent("the rows of a table are out of order")),
+            Bound::Included(last) | Bound::Excluded(last) => last,
         };
         key.clone_into(&mut last);
         self.after = Bound::Excluded(last);
@@ -397,6 +452,22 @@ impl<'a> Layers<'a> {
         }
         let read = |row: &[u8]| self.view.read_put(place, row);
         Ok(self.view.get_with::<Changes, _>(place, read)?.flatten())
+    }
+
+    /// The change at `place` without its key and its value, which may be long.
+    pub(crate) fn head(self, place: &Place) -> Result<Option<Head>, ReadError> {
+        let head = |change: &Change| Head::new(*place, change.put.as_ref(), change.links.clone());
+        if self.has_bulk_delete() {
+            return Ok(self.get::<Changes>(place)?.as_ref().map(head));
+        }
+        for table in [Some(self.active), self.frozen].into_iter().flatten() {
+            if let Some(change) = Changes::layer(table).get(place) {
+                return Ok(change.as_ref().map(head));
+            }
+        }
+        self.view.get_with::<Changes, _>(place, |row| {
+            Change::decode_head(*place, row).map_err(|error| self.view.undecodable::<Changes>(error))
+        })
     }
 
     #[inline]

@@ -27,6 +27,7 @@ const REQUIRED: &[&str] = &[
     "kv.buffer.full",
     "kv.buffer.read",
     "kv.cache.released",
+    "kv.scan.skips_vacancy",
     "kv.snapshot.pages_installed",
     "kv.view.closed_during_job",
     "kv.view.open_across_flush",

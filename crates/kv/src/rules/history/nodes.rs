@@ -118,7 +118,7 @@ impl ReadView {
             });
         };
         let reader = self.reader();
-        let before = reader.last_change(change.links.before, (revision, u32::MAX), &mut 0)?;
+        let before = reader.last_change(change.links.before, (revision, u32::MAX))?;
         let before = before.map(|(_, change)| node_in(&change)).transpose()?.flatten();
         let acl = before
             .as_ref()
@@ -128,7 +128,7 @@ impl ReadView {
         if (acl.is_some() || before.is_none_or(|old| old.mzxid != node.mzxid))
             && let Some(latest) = reader.layers.get::<Keys>(row)?
         {
-            let written = reader.last_change(Some(latest.at), (revision, u32::MAX), &mut 0)?;
+            let written = reader.last_change(Some(latest.at), (revision, u32::MAX))?;
             is_of_value = written.is_some_and(|((at, _), _)| at == revision);
         }
         let value_len = Some(node.data_length.unwrap_or(0) as usize);

@@ -33,7 +33,7 @@ fn value_len(change: &Change) -> Option<usize> {
 impl Reader<'_> {
     /// The last change up to `revision` of the key whose latest change is at `latest`.
     fn change_as_of(&self, latest: Place, revision: i64) -> Result<Option<(Place, Change)>, Error> {
-        Ok(self.last_change(Some(latest), (revision, u32::MAX), &mut 0)?)
+        Ok(self.last_change(Some(latest), (revision, u32::MAX))?)
     }
 }
 

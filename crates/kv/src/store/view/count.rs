@@ -1,6 +1,7 @@
 //! Counts the keys of a range from the [`Spans`](crate::store::spans) of the disk and the changes in memory.
 
 use std::ops::{Bound, ControlFlow};
+use std::sync::Mutex;
 
 use bytes::Bytes;
 
@@ -15,25 +16,27 @@ use crate::store::table::Table;
 const SPAN_ROWS: usize = 512;
 
 impl View {
-    /// Takes over the spans of the previous view, from which this one differs by the table `flushed`.
-    pub(crate) fn inherit_counts(&self, previous: &View, flushed: Option<&Table>) {
+    /// Takes over the spans and vacancies of the previous view, from which this one differs by the table `flushed`.
+    pub(crate) fn inherit(&mut self, previous: &View, flushed: Option<&Table>) {
+        self.vacancies = previous.vacancies.clone();
         if flushed.is_some_and(|table| table.bulk_delete.is_some()) {
             return;
         }
         let mut spans = std::mem::take(&mut *lock(&previous.spans));
-        for (key, latest) in flushed
-            .filter(|_| !spans.is_empty())
-            .iter()
-            .flat_map(|table| table.keys.iter())
-        {
+        let flushed = flushed.filter(|_| !spans.is_empty());
+        for (key, latest) in flushed.iter().flat_map(|table| table.keys.iter()) {
             if let Some(latest) = latest
-                .as_ref()
-                .filter(|latest| latest.existed == latest.is_tombstone())
+                && let since = created_or_deleted(latest.into())
+                && since.0 > previous.revision
             {
-                spans.adjust(key, if latest.existed { -1 } else { 1 });
+                spans.adjust(
+                    key,
+                    i64::from(!latest.is_tombstone()) - i64::from(latest.existed),
+                    since,
+                );
             }
         }
-        *lock(&self.spans) = spans;
+        self.spans = Mutex::new(spans);
     }
 
     /// Counts by scanning, and leaves spans.
@@ -50,11 +53,16 @@ impl View {
         };
         // The keys of a request may be slices of a large buffer.
         let boundary = |key: &[u8]| (key.len() <= MAX_KEY).then(|| Bytes::copy_from_slice(key));
-        let (mut from, mut counted) = (boundary(&start), 0);
-        let mut cut = |end: Bytes, total: i64| {
-            let count = total - std::mem::replace(&mut counted, total);
+        // A span counts the keys that exist on disk, which differs from the result if the read is of an earlier state.
+        let (mut from, mut count, mut since) = (boundary(&start), 0, (0, 0));
+        let mut cut = |end: Bytes, count, since| {
             if let Some(start) = from.replace(end.clone()) {
-                lock(&self.spans).insert(Span { start, end, count });
+                lock(&self.spans).insert(Span {
+                    start,
+                    end,
+                    count,
+                    since,
+                });
             }
         };
         let (mut total, mut rows) = (0, 0);
@@ -66,32 +74,42 @@ impl View {
             if rows >= SPAN_ROWS
                 && let Some(key) = boundary(key)
             {
-                cut(key, total);
-                rows = 0;
+                cut(key, count, since);
+                (rows, count, since) = (0, 0, (0, 0));
             }
+            count += i64::from(row.version != 0);
+            since = since.max(created_or_deleted(row));
             total += i64::from(exists(row)?);
             rows += 1;
             Ok::<_, E>(ControlFlow::Continue(()))
         })?;
         if let Some(end) = end.as_deref().and_then(boundary) {
-            cut(end, total);
+            cut(end, count, since);
         }
         Ok(total)
     }
 }
 
+/// The change after which the key of this row was neither created nor deleted.
+fn created_or_deleted(row: Summary) -> Place {
+    if row.version == 0 {
+        row.at
+    } else {
+        (row.create, u32::MAX)
+    }
+}
+
 impl Layers<'_> {
-    /// Whether only the active table has changes after `bound`, and all rows of the memory tables are in memory, as
-    /// [`count_keys`](Layers::count_keys) requires.
-    pub(crate) fn can_count_at(self, bound: Place) -> bool {
-        let frozen = self.frozen.and_then(|table| table.changes.last_key());
-        !self.has_bulk_delete() && bound >= frozen.map_or((self.view.revision, u32::MAX), |place| *place)
+    /// Whether all rows of the memory tables are in memory, as [`count_keys`](Layers::count_keys) requires.
+    pub(crate) fn can_count(self) -> bool {
+        !self.has_bulk_delete()
     }
 
-    /// The number of keys within the bounds. `exists` says whether the key of a row exists at the bound of the read.
+    /// The number of keys within the bounds after the change `bound`. `exists` says whether the key of a row existed then.
     pub(crate) fn count_keys<E: From<ReadError>>(
         self,
         bounds: &Bounds<Bytes>,
+        bound: Place,
         mut exists: impl FnMut(Summary) -> Result<bool, E>,
     ) -> Result<i64, E> {
         let (mut start, end) = match bounds.clone() {
@@ -100,7 +118,8 @@ impl Layers<'_> {
             _ => unreachable!("a range of several keys is half-open"),
         };
         let mut count = 0;
-        let spans = lock(&self.view.spans).within(&start, end.as_deref());
+        let is_within = |span: &Span| end.as_ref().is_none_or(|end| span.end <= end);
+        let spans = Vec::from_iter(lock(&self.view.spans).joined(&start, bound, is_within));
         for span in spans {
             if start < span.start {
                 count += self.view.count_gap(start, Some(span.start), &mut exists)?;
@@ -111,7 +130,10 @@ impl Layers<'_> {
         if end.as_ref().is_none_or(|end| start < end) {
             count += self.view.count_gap(start, end, &mut exists)?;
         }
-        for table in self.frozen.into_iter().chain([self.active]) {
+        // A table whose changes all come after `bound` makes no difference. If a table has an earlier change, all lower
+        // layers precede `bound`, so `existed` applies.
+        let has_begun = |table: &&Table| table.changes.first_key().is_some_and(|first| *first <= bound);
+        for table in self.frozen.into_iter().chain([self.active]).filter(has_begun) {
             for latest in table
                 .keys
                 .range(bounds.clone())

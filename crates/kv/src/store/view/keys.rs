@@ -82,9 +82,7 @@ impl<'a> Layers<'a> {
             view: self.view,
         };
         let mut above = overlay.next()?;
-        'disk: for row in self.view.range_raw::<Keys>(slices)? {
-            let (key, value) = row?;
-            let key = key.value();
+        let flow = self.view.visit_raw::<Keys, E>(slices, |key, value| {
             while let Some((other, row)) = above {
                 let order = other.cmp(key);
                 if order.is_gt() {
@@ -93,16 +91,17 @@ impl<'a> Layers<'a> {
                 if let Some(row) = row
                     && visit(other, row)?.is_break()
                 {
-                    return Ok(());
+                    return Ok(ControlFlow::Break(()));
                 }
                 above = overlay.next()?;
                 if order.is_eq() {
-                    continue 'disk;
+                    return Ok(ControlFlow::Continue(()));
                 }
             }
-            if visit(key, decode(value.value(), self.view)?)?.is_break() {
-                return Ok(());
-            }
+            visit(key, decode(value, self.view)?)
+        })?;
+        if flow.is_break() {
+            return Ok(());
         }
         while let Some((key, row)) = above {
             if let Some(row) = row
