@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, Result, bail};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
 /// A directory with certificates: one that all members share, and one for the load.
 #[derive(Clone, Debug)]
@@ -49,6 +50,14 @@ impl Certificates {
             ]
         });
         flags.concat()
+    }
+
+    /// The settings of a client in this process.
+    pub fn client_config(&self) -> Result<ClientTlsConfig> {
+        let read = |name| fs::read(self.dir.join(name)).with_context(|| self.file(name));
+        Ok(ClientTlsConfig::new()
+            .ca_certificate(Certificate::from_pem(read("ca.crt")?))
+            .identity(Identity::from_pem(read("load.crt")?, read("load.key")?)))
     }
 
     /// Options of the load generator.

@@ -10,16 +10,37 @@ use hyper::{Method, Request, Response};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::net::TcpStream;
 
+/// An HTTP/1.1 connection that stays open between requests.
+#[derive(Debug)]
+pub struct Connection {
+    sender: http1::SendRequest<Full<Bytes>>,
+    host: String,
+}
+
+impl Connection {
+    /// Connects to an `http` URL.
+    pub async fn open(endpoint: &str) -> Result<Connection> {
+        let (sender, connection) = http1::handshake(connect(endpoint).await?).await?;
+        tokio::spawn(connection);
+        let host = address(endpoint)?.to_owned();
+        Ok(Connection { sender, host })
+    }
+
+    /// Sends a request, once the previous response has been read.
+    pub async fn send(&mut self, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>> {
+        let request = Request::builder()
+            .method(method)
+            .uri(path)
+            .header(HOST, &self.host)
+            .body(Full::new(body))?;
+        self.sender.ready().await?;
+        successful(self.sender.send_request(request).await?).await
+    }
+}
+
 /// Sends an HTTP/1.1 request on a new connection.
 pub async fn request(endpoint: &str, method: Method, path: &str, body: Bytes) -> Result<Response<Incoming>> {
-    let (mut sender, connection) = http1::handshake(connect(endpoint).await?).await?;
-    tokio::spawn(connection);
-    let request = Request::builder()
-        .method(method)
-        .uri(path)
-        .header(HOST, address(endpoint)?)
-        .body(Full::new(body))?;
-    successful(sender.send_request(request).await?).await
+    Connection::open(endpoint).await?.send(method, path, body).await
 }
 
 /// Sends a unary gRPC call on a new connection. The caller checks `grpc-status`.

@@ -14,6 +14,7 @@
 //!   and [`growth`]: how cost grows; [`threads`]: the busiest thread; [`failover`]: gaps in service;
 //!   [`kubernetes`]: its load; [`many`]: puts beside many other clients; [`space`]: puts while a cluster
 //!   gives space back.
+//! - [`survey`]: many kinds of work on one member, to find the slow ones.
 //! - [`suite`]: all measurements of docs/performance.md in one run.
 //! - [`options`]: what all programs are told on the command line, and the bench made of it.
 //! - [`results`]: the figures, as written to a file; [`stats`]: medians of ratios; [`goals`]: the figures to
@@ -53,6 +54,7 @@ pub mod scenario;
 pub mod space;
 pub mod stats;
 pub mod suite;
+pub mod survey;
 pub mod svg;
 pub mod sweep;
 pub mod table;

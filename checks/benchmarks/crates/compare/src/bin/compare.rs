@@ -5,7 +5,7 @@ use clap::{Args, Parser, Subcommand};
 use quorate_bench_compare::options::Common;
 use quorate_bench_compare::{
     children, filled, goals, growth, kubernetes, lists, many, rates, report, results, rounds, scenario,
-    space, suite, sweep, threads,
+    space, suite, survey, sweep, threads,
 };
 
 /// Measures Quorate and a real etcd side by side: three nodes each, with their defaults, on the same disk,
@@ -20,6 +20,7 @@ use quorate_bench_compare::{
                   checks/benchmarks/compare --tls                   over TLS\n  \
                   checks/benchmarks/compare all                     everything that docs/performance.md shows\n  \
                   checks/benchmarks/compare rates                   everyday request rates from an ordinary client\n  \
+                  checks/benchmarks/compare survey --only history/  CPU time of many kinds of work; here, reads of history\n  \
                   checks/benchmarks/compare lists                   30 lists of 1 GB under a memory limit of 512 MiB\n  \
                   checks/benchmarks/compare sweep                   how cost grows with values, clients, nodes and keys (long)\n  \
                   checks/benchmarks/compare growth                  CPU per put at 10 million keys against 100,000 (long)\n  \
@@ -42,6 +43,8 @@ enum Command {
     All(With<suite::Options>),
     /// CPU, latency, wake-ups and log syncs at everyday request rates
     Rates(With<rates::Plan>),
+    /// CPU time of one member for many kinds of work, each at two sizes
+    Survey(With<survey::Plan>),
     /// Concurrent lists of a store that is larger than the memory limit
     Lists(With<lists::Plan>),
     /// How cost grows with value size, clients, nodes and keys
@@ -173,6 +176,11 @@ fn main() -> Result<()> {
             let mut bench = options.common.bench("rates")?;
             rates::run(&mut bench, &options.plan)?;
             println!("{}", rates::table(&bench.results, bench.peer()).text());
+            bench.finish()
+        }
+        Some(Command::Survey(options)) => {
+            let mut bench = options.common.bench("survey")?;
+            println!("{}", survey::run(&mut bench, &options.plan)?);
             bench.finish()
         }
         Some(Command::Lists(mut options)) => {
