@@ -3,32 +3,28 @@
 //! system after the other, so that both measurements of a ratio are taken within seconds.
 
 mod client;
+mod member;
 mod row;
 mod rows;
 mod summary;
 mod work;
 
-use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::Args;
 use tokio::runtime::Runtime;
-use tokio::task::LocalSet;
 
 use crate::certificates::Certificates;
 use crate::cluster::{Cluster, Kind, System};
 use crate::options::Bench;
-use crate::probe::{self, Ask};
+use crate::probe;
 use crate::results::Sample;
-use crate::scenario;
 use crate::table::number;
-use client::{Client, Digest, Target};
+use member::Member;
 use row::{Row, Store};
 use summary::Measured;
 
-/// A row that takes longer on one system has failed.
-const TIMEOUT: Duration = Duration::from_secs(300);
 /// For all systems: etcd's default of 2 GiB is too close to the largest store.
 const QUOTA: &str = "--quota-backend-bytes=8589934592";
 
@@ -45,6 +41,10 @@ pub struct Plan {
 
 impl Plan {
     fn selects(&self, store: &Store, row: &Row, size: u64) -> bool {
+        if size == 0 && row.times.is_none() {
+            // The baseline has nothing to fill or compact.
+            return false;
+        }
         let label = format!("{}/{}@{size}", store.name, row.name);
         // A size must match in full, or `@1000` would also select `@10000`.
         let matches = |part: &String| label.ends_with(part) || !part.contains('@') && label.contains(part);
@@ -90,14 +90,6 @@ struct Survey<'a> {
     plan: &'a Plan,
     runtime: Runtime,
     measured: Vec<Measured>,
-}
-
-/// The only member of one system.
-struct Member {
-    cluster: Cluster,
-    target: Rc<Target>,
-    /// The share of a core that the member uses without requests.
-    idle: f64,
 }
 
 impl Survey<'_> {
@@ -156,22 +148,8 @@ impl Survey<'_> {
             flags.extend(store.quorate_flag.filter(|_| system.kind == Kind::Quorate));
             clusters.push(Cluster::start_with(&system, 1, &bench.dir, &flags)?);
         }
-        let mut members = Vec::new();
-        for mut cluster in clusters {
-            bench.probe.leader(&mut cluster)?;
-            // The probe repeats its request, so puts would leave the systems at different revisions.
-            bench
-                .probe
-                .first_answer(&cluster.endpoints(), Ask::Read, Instant::now())?;
-            let pid = cluster.pids()?[0];
-            eprintln!("{}@{size}: {}, pid {pid}", store.name, cluster.system().name);
-            members.push(Member {
-                target: Rc::new(Target::new(&cluster, size, store.shape)?),
-                idle: scenario::idle_after_load(&mut cluster)?,
-                cluster,
-            });
-        }
-        Ok(members)
+        let ready = |cluster| Member::ready(cluster, &bench.probe, store, size);
+        clusters.into_iter().map(ready).collect()
     }
 
     /// The CPU time of each system in microseconds. Fails unless all gave the same responses.
@@ -179,7 +157,8 @@ impl Survey<'_> {
         let (mut cpu_us, mut first) = (Vec::new(), None);
         for member in members {
             let name = member.cluster.system().name.clone();
-            let (us, digest) = self.measure(member, row, operations).context(name.clone())?;
+            let outcome = member.measure(&self.runtime, row, operations);
+            let (us, digest) = outcome.context(name.clone())?;
             let (first_name, expected) = first.get_or_insert((name.clone(), digest));
             ensure!(
                 digest == *expected,
@@ -188,26 +167,5 @@ impl Survey<'_> {
             cpu_us.push(us);
         }
         Ok(cpu_us)
-    }
-
-    fn measure(&self, member: &mut Member, row: &Row, operations: u64) -> Result<(f64, Digest)> {
-        let client = self.runtime.block_on(Client::connect(&member.target))?;
-        let before = member.cluster.usage()?;
-        let work = async {
-            let digest = row.run(&client, operations).await?;
-            if row.writes {
-                work::auth::force_flush(&client, row.name).await?;
-            }
-            anyhow::Ok(digest)
-        };
-        let work = async { tokio::time::timeout(TIMEOUT, work).await };
-        let digest = LocalSet::new().block_on(&self.runtime, work)??;
-        // Closing the connection makes the server drop the row's watchers within the measured interval.
-        drop(client);
-        self.runtime
-            .block_on(async { tokio::time::sleep(Duration::from_millis(1)).await });
-        let during = member.cluster.spent(&before)?;
-        let deferred = scenario::settled(&mut member.cluster, &before, during, member.idle, row.writes)?;
-        Ok((during.cpu_us + deferred.cpu_us, digest))
     }
 }

@@ -38,13 +38,13 @@ pub fn all() -> Vec<Store> {
             read("hash", &[100, 20], maintenance::hash),
             read("hash-kv", &[50, 10], maintenance::hash_kv),
             read("idle", &[2, 2], maintenance::idle),
-            write("put", &[500, 500], kv::put),
+            write("put", &[200, 200], kv::put),
             write("put-concurrent", &[5000, 5000], kv::create).clients(32),
-            write("put-prev-kv", &[500, 500], kv::swap),
-            write("txn-compare-put", &[500, 500], async |c, n| kv::compare_and_put(c, n, 1).await),
+            write("put-prev-kv", &[200, 200], kv::swap),
+            write("txn-compare-put", &[200, 200], async |c, n| kv::compare_and_put(c, n, 1).await),
             write("txn-100-puts", &[100, 100], async |c, n| kv::compare_and_put(c, n, 100).await),
             write("txn-range-compare", &[20, 3], async |c, n| kv::compare_prefix(c, DATA, n).await),
-            write("delete", &[500, 500], kv::delete_one),
+            write("delete", &[200, 200], kv::delete_one),
             once("delete-all", kv::delete_all),
         ]),
         // Every key was overwritten after the revision that the rows read.
@@ -60,8 +60,8 @@ pub fn all() -> Vec<Store> {
             read("watch-prev-kv", &[3, 1], async |c, _| watches::catch_up(c, true).await),
             read("watch-one-key", &[10, 3], watches::catch_up_one),
             read("hash-kv", &[30, 5], maintenance::hash_kv),
-            once("compact", kv::compact),
             once("defragment", maintenance::defragment),
+            once("compact", kv::compact),
         ]),
         // The size is the number of deleted, uncompacted keys under the prefix of a queue and of a lock.
         Store::new("deleted", &[0, 10_000, 100_000], SMALL, vec![
@@ -71,10 +71,10 @@ pub fn all() -> Vec<Store> {
             read("list", &[500, 300, 60], async |c, _| under(c, QUEUE).send().await),
             read("count", &[2000, 500, 100], async |c, _| under(c, QUEUE).count().send().await),
             read("count-old", &[2000, 500, 100], async |c, _| under(c, QUEUE).old().count().send().await),
-            write("compare", &[300, 200, 50], async |c, n| kv::compare_prefix(c, QUEUE, n).await),
-            write("lock-uncontended", &[300, 150, 50], locks::lock),
-            write("lock-handover", &[300, 150, 50], locks::lock).clients(locks::CONTENDERS),
-            write("election", &[300, 100, 30], locks::elect),
+            write("compare", &[200, 100, 50], async |c, n| kv::compare_prefix(c, QUEUE, n).await),
+            write("lock-uncontended", &[100, 100, 50], locks::lock),
+            write("lock-handover", &[100, 100, 50], locks::lock).clients(locks::CONTENDERS),
+            write("election", &[100, 50, 30], locks::elect),
             once("compact", kv::compact),
         ]),
         Store::new("long-keys", &[5000, 50_000], Shape { key: KIB, ..SMALL }, vec![
@@ -83,7 +83,7 @@ pub fn all() -> Vec<Store> {
             read("count", &[500, 50], async |c, _| list(c).count().send().await),
             read("pages", &[10, 1], async |c, _| list(c).pages().await),
             read("list-keys", &[20, 2], async |c, _| list(c).keys().send().await),
-            write("put", &[500, 500], kv::put),
+            write("put", &[200, 200], kv::put),
         ]),
         Store::new("values-256k", &[30, 300], Shape { value: 256 * KIB, ..SMALL }, large_values()),
         Store::new("values-1m", &[10, 100], Shape { value: 1024 * KIB, ..SMALL }, large_values()),
@@ -92,7 +92,7 @@ pub fn all() -> Vec<Store> {
             fill(leases::fill_keys),
             read("ttl", &[1000, 1000], async |c, n| leases::time_to_live(c, n, false).await),
             read("ttl-keys", &[300, 50], async |c, n| leases::time_to_live(c, n, true).await),
-            write("put", &[500, 500], leases::attach),
+            write("put", &[200, 200], leases::attach),
             once("revoke", leases::revoke_all),
         ]),
         // The size is the number of leases.
@@ -101,7 +101,7 @@ pub fn all() -> Vec<Store> {
             read("keep-alive-100", &[30, 30], leases::keep_alive),
             read("list", &[200, 30], leases::list),
             read("idle", &[2, 2], maintenance::idle),
-            write("grant-revoke", &[300, 300], leases::grant_and_revoke),
+            write("grant-revoke", &[100, 100], leases::grant_and_revoke),
         ]),
         // The size is the number of watchers.
         Store::new("watchers", &[200, 2000], SMALL, vec![
@@ -117,22 +117,22 @@ pub fn all() -> Vec<Store> {
             fill(auth::fill),
             read("get", &[2000, 2000], get),
             read("txn-100-gets", &[200, 200], kv::get_many),
-            write("put", &[500, 500], kv::put),
-            write("log-in", &[4, 4], auth::log_in),
+            write("put", &[200, 200], kv::put),
+            write("log-in-again", &[4, 4], auth::log_in),
         ]),
         Store::new("tls", &[1000, 10_000], SMALL, vec![
             fill(kv::fill),
             read("connect", &[100, 100], connect),
             read("get", &[2000, 2000], get),
             read("list", &[100, 15], async |c, _| list(c).send().await),
-            write("put", &[500, 500], kv::put),
+            write("put", &[200, 200], kv::put),
         ]).tls(),
         Store::new("json", &[1000, 10_000], SMALL, vec![
             fill(kv::fill),
             read("get", &[1000, 1000], gateway::get),
             read("list", &[20, 3], gateway::list),
-            write("put", &[400, 400], gateway::put),
-            write("txn-compare-put", &[400, 400], gateway::compare_and_put),
+            write("put", &[200, 200], gateway::put),
+            write("txn-compare-put", &[200, 200], gateway::compare_and_put),
         ]),
         // 60 and 600 MB under Quorate's lowest memory limit. etcd has no such limit.
         Store::new("large", &[15_000, 150_000], Shape { value: 4000, ..SMALL }, vec![
@@ -147,9 +147,8 @@ pub fn all() -> Vec<Store> {
             read("hash-kv", &[10, 1], maintenance::hash_kv),
             read("snapshot", &[2, 1], maintenance::snapshot),
             read("idle", &[2, 2], maintenance::idle),
-            write("put", &[500, 500], kv::put),
-            once("delete-all", kv::delete_all),
-            once("compact", kv::compact),
+            write("put", &[200, 200], kv::put),
+            once("delete-and-compact", kv::delete_and_compact),
         ]).quorate_flag("--memory-limit=192MiB"),
     ]
 }
@@ -157,9 +156,9 @@ pub fn all() -> Vec<Store> {
 fn large_values() -> Vec<Row> {
     vec![
         fill(kv::fill),
-        read("get", &[300, 300], get),
+        read("get", &[150, 150], get),
         read("list-keys", &[300, 100], async |c, _| list(c).keys().send().await),
-        write("put", &[50, 50], kv::put),
+        write("put", &[30, 30], kv::put),
     ]
 }
 

@@ -52,8 +52,7 @@ fn relative_to_none(systems: &[System], rows: &[Measured]) -> Option<String> {
     let mut header = vec!["relative to size 0".to_owned(), "size".to_owned()];
     header.extend(systems.iter().map(|system| system.name.clone()));
     let mut table = table_with(&header);
-    // The position 0 is the fill, whose work grows with the size by definition.
-    for none in rows.iter().filter(|row| row.size == 0 && row.order.1 > 0) {
+    for none in rows.iter().filter(|row| row.size == 0) {
         for row in rows.iter().filter(|row| row.order == none.order && row.size > 0) {
             let mut cells = vec![row.name.clone(), row.size.to_string()];
             let costs = row.cpu_us.iter().zip(&none.cpu_us);

@@ -64,7 +64,7 @@ async fn token(client: &Client, name: &str) -> Result<String> {
     Ok(response.into_inner().token)
 }
 
-/// Logs in with the password.
+/// Logs in again. Quorate remembers the password that it verified during the fill, whereas etcd repeats bcrypt.
 pub async fn log_in(client: &Client, _: u64) -> Result<Digest> {
     Ok(Digest::of(token(client, USER).await?.is_empty()))
 }

@@ -209,3 +209,8 @@ pub async fn compact(client: &Client) -> Result<Digest> {
     let response = service(client).compact(request).await?;
     Ok(Digest::of(revision(response.get_ref().header.as_ref())))
 }
+
+/// Deletes all keys and compacts, which frees the whole store.
+pub async fn delete_and_compact(client: &Client) -> Result<Digest> {
+    Ok(Digest::of((delete_all(client).await?, compact(client).await?)))
+}

@@ -23,12 +23,26 @@ pub async fn status(client: &Client, _: u64) -> Result<Digest> {
     Ok(Digest::of(revision(response.get_ref().header.as_ref())))
 }
 
+async fn scrape(client: &Client) -> Result<String> {
+    client.http(Method::GET, "/metrics", String::new()).await
+}
+
+fn metric(text: &str, name: &str) -> Result<f64> {
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));
+    Ok(value.with_context(|| format!("no metric {name}"))?.parse()?)
+}
+
 pub async fn metrics(client: &Client, _: u64) -> Result<Digest> {
-    const KEYS: &str = "etcd_debugging_mvcc_keys_total ";
-    let text = client.http(Method::GET, "/metrics", String::new()).await?;
-    let keys = text.lines().find_map(|line| line.strip_prefix(KEYS));
-    let keys: f64 = keys.with_context(|| format!("no metric {KEYS}"))?.parse()?;
+    let keys = metric(&scrape(client).await?, "etcd_debugging_mvcc_keys_total")?;
     Ok(Digest::of(keys.to_bits()))
+}
+
+/// Whether a member of Quorate has written all that it has applied to its store.
+pub async fn is_flushed(client: &Client) -> Result<bool> {
+    let text = scrape(client).await?;
+    Ok(metric(&text, "quorate_durable_index")? >= metric(&text, "quorate_applied_index")?)
 }
 
 pub async fn hash(client: &Client, _: u64) -> Result<Digest> {

@@ -95,11 +95,11 @@ pub async fn create_and_cancel(client: &Client, ranges: bool) -> Result<Digest> 
     Ok(digest)
 }
 
-/// Creates the watchers, and sends 500 puts, each of which concerns one of them.
+/// Creates the watchers, and sends 200 puts, each of which concerns one of them.
 pub async fn one_of_many(client: &Client, ranges: bool) -> Result<Digest> {
     let mut stream = Stream::open(client, separate(client, ranges)).await?;
     let mut digest = Digest::default();
-    for number in 0..500 {
+    for number in 0..200 {
         kv::put(client, number).await?;
         digest.push(stream.events(1).await?);
     }
