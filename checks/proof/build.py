@@ -67,9 +67,12 @@ def instrument(patches: list[Patch], sources: dict[str, bytes]) -> list[File]:
 
 def write_tree(sources: dict[str, bytes]) -> None:
     """Unchanged files keep their modification time, so that Cargo does not rebuild them."""
-    for path in TREE.rglob("*"):
+    for path in sorted(TREE.rglob("*"), reverse=True):
         if path.is_file() and str(path.relative_to(TREE)) not in sources:
             path.unlink()
+        elif path.is_dir() and not any(path.iterdir()):
+            # Cargo would take the directory of a deleted crate for a member of the workspace.
+            path.rmdir()
     for name, content in sources.items():
         path = TREE / name
         if not path.exists() or path.read_bytes() != content:
