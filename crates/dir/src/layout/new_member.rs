@@ -43,7 +43,12 @@ pub(crate) fn node_dir(dir: &Path, layout: Layout, flags: &Flags) -> Result<Path
     {
         return Ok(remains.clone());
     }
-    if found.is_empty() {
+    // A member whose directory is emptied takes a moment to notice, and may write its records again until then.
+    let is_record = |path: &PathBuf| {
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        Role::OutlivesId.includes(name.trim_end_matches(".new")) && fs::is_file(path)
+    };
+    if found.iter().all(is_record) {
         return Ok(node_dir);
     }
     let as_etcd = flags.program == Program::Etcd;
@@ -202,6 +207,21 @@ fn first_few(dir: &Path, paths: &[PathBuf]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_records_that_outlive_an_id_count_as_unrelated_only_beside_other_files() {
+        let parent = quorate_testkit::TempDir::new();
+        let dir = parent.path().join("data");
+        std::fs::create_dir(&dir).unwrap();
+        let with = |name| {
+            std::fs::write(dir.join(name), "").unwrap();
+            node_dir(&dir, Layout::Empty, &Flags::default())
+        };
+        for name in ["events", "repair-history.new"] {
+            assert_eq!(with(name).unwrap(), dir);
+        }
+        assert!(matches!(with("notes"), Err(DirError::Foreign { .. })));
+    }
 
     #[test]
     fn only_the_first_names_are_listed() {
