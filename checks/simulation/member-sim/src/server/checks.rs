@@ -186,16 +186,20 @@ impl Cluster<'_> {
         filled.any(|it| self.world.journal.times(&it.label, refusal).last() >= Some(&since))
     }
 
+    fn excuse_if_joined_twin(&self, machine: &Machine<'_>) -> bool {
+        let has_joined = self.has_joined_twin(machine);
+        if has_joined {
+            let label = &machine.label;
+            let proof = format!("{label} has its twin's directory, and a way to that cluster's members");
+            self.world.excuse(Excuse::JoinedTwin, proof);
+        }
+        has_joined
+    }
+
     /// Reads from each member that responds, and then again. No answer may lack what an earlier one had.
     async fn check_answers(&self) -> Result<(), String> {
         let mut machines = [&self.members[..], &self.clones.borrow()].concat();
-        for machine in machines.extract_if(.., |machine| self.has_joined_twin(machine)) {
-            let proof = format!(
-                "{} has its twin's directory, and a way to that cluster's members",
-                machine.label
-            );
-            self.world.excuse(Excuse::JoinedTwin, proof);
-        }
+        machines.retain(|machine| !self.excuse_if_joined_twin(machine));
         let mut answers = BTreeMap::new();
         let mut earlier = (String::from("a client"), Markers::new());
         if self.is_lossless.get() {
@@ -208,6 +212,10 @@ impl Cluster<'_> {
                 let Some(rows) = self.ledger.read(&machine, Read::Linearizable).await else {
                     continue;
                 };
+                // An empty member can join the twin while this waits for an answer.
+                if self.excuse_if_joined_twin(&machine) {
+                    continue;
+                }
                 let missing = self.unless_rolled_back(&earlier.1 - &numbers(&rows));
                 if !missing.is_empty() {
                     let (label, seer) = (&machine.label, &earlier.0);
