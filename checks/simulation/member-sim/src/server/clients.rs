@@ -54,6 +54,8 @@ pub struct Ledger {
     /// The calls on the register.
     pub calls: RefCell<Vec<Call<Bytes>>>,
     pub fork: RefCell<Option<Fork>>,
+    /// A clone began while no voter ran, so only the witness's record tells the voters about its writes.
+    pub fork_unless_recorded: RefCell<Option<Fork>>,
 }
 
 pub fn put(number: u32, value: Bytes) -> PutRequest {
@@ -106,10 +108,19 @@ impl Ledger {
         self.counter.replace(self.counter.get() + 1)
     }
 
-    pub fn begin_fork(&self, proof: String) {
-        let (common, mut fork) = (self.acknowledged.borrow().clone(), self.fork.borrow_mut());
+    /// A fork that begins now.
+    pub fn new_fork(&self, proof: String) -> Fork {
+        let common = self.acknowledged.borrow().clone();
         let span = self.counter.get().into()..u64::MAX;
-        fork.get_or_insert(Fork { proof, common, span }).span.end = u64::MAX;
+        Fork { proof, common, span }
+    }
+
+    pub fn begin_fork(&self, proof: String) {
+        self.add_fork(self.new_fork(proof));
+    }
+
+    pub fn add_fork(&self, fork: Fork) {
+        self.fork.borrow_mut().get_or_insert(fork).span.end = u64::MAX;
     }
 
     pub async fn read(&self, machine: &Machine<'_>, read: Read) -> Option<Rows> {

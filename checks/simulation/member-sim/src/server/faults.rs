@@ -356,6 +356,18 @@ impl<'a, 'b> Faults<'a, 'b> {
         if let Some(why) = self.why_unrefusable(original, &address).filter(|_| !is_isolated) {
             cluster.ledger.begin_fork(format!("{} {why}", original.label));
         }
+        if cluster.has_witness() && !knows_address && !cluster.voters().iter().any(|it| it.is_running()) {
+            let proof = format!(
+                "the record of {}'s clone was deleted before any voter ran",
+                original.label
+            );
+            let fork = cluster.ledger.new_fork(proof);
+            cluster
+                .ledger
+                .fork_unless_recorded
+                .borrow_mut()
+                .get_or_insert(fork);
+        }
         let mut clone = Machine::new(world, format!("clone-{}", flags.name), HOME, flags);
         clone.address = address;
         clone.replace_data(original.volume.copy(DATA));

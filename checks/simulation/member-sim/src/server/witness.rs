@@ -114,6 +114,20 @@ impl<'a> Cluster<'a> {
             .then_some("and its clone have no voter that reaches both")
     }
 
+    /// If a clone leads with the witness while all voters are down, this removes their only evidence of it. They then
+    /// are a majority with intact data, exactly as after an ordinary restart.
+    fn delete_record(&self) {
+        self.bucket().replace(None);
+        let leads = |it: &Rc<Machine>| it.replica().is_some_and(|it| it.node().status().is_leader());
+        let has_met = |clone: &Rc<Machine>| self.voters().iter().any(|voter| clone.has_met(voter));
+        if self.clones.borrow().iter().any(|it| leads(it) && !has_met(it))
+            && !self.voters().iter().any(|it| it.is_running())
+            && let Some(fork) = self.ledger.fork_unless_recorded.take()
+        {
+            self.ledger.add_fork(fork);
+        }
+    }
+
     /// Disturbs the store, the network, both or neither, for as long as it is polled.
     pub async fn disturb<T>(&self) -> T {
         let world = self.world;
@@ -122,7 +136,7 @@ impl<'a> Cluster<'a> {
                 drop(self.topology.lock().await);
                 let kind = world.rng().below(12);
                 match kind {
-                    0 => self.bucket().replace(None),
+                    0 => self.delete_record(),
                     1 => self.bucket().set(Condition::Silent),
                     2 => self.bucket().set(Condition::Steady(600)),
                     3 => self.bucket().set(Condition::ReadOnly),
